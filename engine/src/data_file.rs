@@ -26,6 +26,7 @@ pub(crate) use self::unawaited::RecordReads;
 use crate::error::{IoError, ReadError};
 use crate::file_system::{FileHandle, FileSystem, Mapping, OpenMode};
 use crate::format::{FileHeader, FileKind, Header, Kind, Parsed, RECORD_HEADER_LEN, Salt, bound_of};
+use crate::kept_states::KeptInFile;
 use crate::options::Options;
 use crate::record::Record;
 
@@ -67,6 +68,7 @@ pub(crate) struct DataFile {
     /// Lower limit of the bounds of tombstones that may have an older record of their key in this file: see
     /// `merge`.
     reach: AtomicU64,
+    pub(crate) kept: Mutex<KeptInFile>,
 }
 
 // In ascending precedence: a state is replaced only by a later one, except that a damaged or lost file may
@@ -106,6 +108,7 @@ impl DataFile {
             hint: AtomicU8::new(NO_HINT),
             bound: AtomicU64::new(if header.kind == FileKind::Log { header.id } else { 0 }),
             reach: AtomicU64::new(header.id),
+            kept: Mutex::default(),
         }
     }
 

@@ -538,17 +538,22 @@ impl Keydir {
         Ok(true)
     }
 
-    /// Returns whether the keydir points to the record at exactly this place.
-    pub(crate) fn is_at(
+    /// Returns `None` if the keydir points to the record at exactly this place. Otherwise returns the highest
+    /// version at its position, or 0.
+    pub(crate) fn newest_unless_at(
         &self,
         partition: Partition,
         era: Era,
         position: u64,
-        (file, offset): (FileSlot, u32),
-    ) -> bool {
+        place: (FileSlot, u32),
+    ) -> Option<Version> {
         let slice = self.slice(partition).lock();
-        let here = |entry: &Entry| (entry.location().file, entry.location().offset) == (file, offset);
-        self.era(partition) == era && slice.tables.at(position).any(here)
+        if self.era(partition) != era {
+            return Some(0);
+        }
+        slice.tables.at(position).try_fold(0, |newest, entry| {
+            ((entry.location().file, entry.location().offset) != place).then(|| entry.version().max(newest))
+        })
     }
 
     /// Removes a tombstone if it is still exactly this entry; returns whether it did.

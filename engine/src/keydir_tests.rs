@@ -349,3 +349,9 @@ proptest! {
         prop_assert_eq!(found, positions);
     }
 }
+
+impl Keydir {
+    fn is_at(&self, partition: Partition, era: Era, position: u64, place: (FileSlot, u32)) -> bool {
+        self.newest_unless_at(partition, era, position, place).is_none()
+    }
+}

@@ -79,6 +79,8 @@ pub mod history;
 pub mod inheritance;
 pub mod inspect;
 mod iter;
+#[doc(hidden)]
+pub mod kept_states;
 mod keydir;
 mod length;
 pub mod listed;

@@ -24,12 +24,15 @@
 //!   above;
 //! - a file in which a start finds an older record of a key that has a tombstone of a lower bound.
 //!
+//! A [replaced] record is copied too, for as long as the owner may take its successor back.
+//!
 //! While a history is kept ([`crate::history`]), a run copies the records that it drops into history files.
 //!
 //! All inputs are removed at once, because one may hold the tombstone of an older record in another.
 
 mod dropped;
 mod output;
+mod replaced;
 mod run;
 mod select;
 mod space;
@@ -186,6 +189,7 @@ fn write_hints_now(core: &Core, skipped: &[u64]) -> Result<u64, MergeError> {
 fn run_within_space(core: &Core, inputs: &[Arc<DataFile>]) -> Result<Merged, MergeError> {
     let figures = inputs.iter().map(|file| core.keydir.figures().of(file.slot));
     let kept: u64 = figures.map(|figure| figure.live_bytes + figure.tombstone_bytes).sum();
+    let kept = kept + inputs.iter().map(|file| replaced::needed_bytes(core, file)).sum::<u64>();
     let free_bytes = core.space()?.free_bytes;
     if kept > free_bytes {
         core.directory.reserve().release(kept - free_bytes);

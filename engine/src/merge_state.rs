@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::kept_states::KeptStatesSource;
 use crate::options::{MergeWindow, Options};
 use crate::record::Version;
 use crate::slots::{Partition, all_partitions};
@@ -49,8 +50,7 @@ pub(crate) struct Merges {
     pub(crate) frees_tombstones: AtomicBool,
     /// Whether the owner needs the memory of the tombstones.
     pub(crate) memory_short: AtomicBool,
-    /// Files with lower ids are not due, unless space is low.
-    pub(crate) held_below: AtomicU64,
+    pub(crate) kept_states: KeptStatesSource,
     policy: Mutex<Policy>,
     /// The store is being closed: a run must stop, and no other may begin.
     closing: AtomicBool,
@@ -74,7 +74,7 @@ impl Merges {
             running: Mutex::new(()),
             frees_tombstones: AtomicBool::new(false),
             memory_short: AtomicBool::new(false),
-            held_below: AtomicU64::new(0),
+            kept_states: KeptStatesSource::new(),
             stop: AtomicBool::new(false),
             policy: Mutex::new(Policy::of(options)),
             closing: AtomicBool::new(false),

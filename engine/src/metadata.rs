@@ -32,8 +32,13 @@ pub(crate) fn remove(directory: &Directory, name: &str) -> Result<(), IoError> {
     directory.remove_all([path_of(directory, name)].into_iter())
 }
 
+/// Returns the name of the file that has the metadata of this name, in the directory of a store.
+pub fn metadata_file_name(name: &str) -> String {
+    format!("{name}{SUFFIX}")
+}
+
 fn path_of(directory: &Directory, name: &str) -> PathBuf {
-    directory.path().join(format!("{name}{SUFFIX}"))
+    directory.path().join(metadata_file_name(name))
 }
 
 #[cfg(test)]

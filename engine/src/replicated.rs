@@ -34,6 +34,8 @@ pub use crate::keydir::{ChangesSearch, PREFETCH_GROUP};
 pub use crate::log::record::Appended;
 use crate::log::record::Stamp;
 pub use crate::log::{TakenGroup, Urgency};
+#[doc(hidden)]
+pub use crate::metadata::metadata_file_name;
 use crate::open::{self, OpenStore};
 use crate::options::{Budget, Options, SyncPolicy};
 use crate::past::{self, ChangedKeys, ChangedPage, ChangedWalk, KeyVersion};

@@ -41,6 +41,8 @@ pub use caskade_cluster::{cluster, net, topology};
 pub use caskade_config::{config, logging};
 #[doc(inline)]
 pub use caskade_data::data;
+#[doc(hidden)]
+pub use caskade_data::recovery;
 #[cfg(any(test, feature = "internals"))]
 use caskade_frontend::script;
 #[doc(inline)]

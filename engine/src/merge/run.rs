@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::dropped::Dropped;
 use super::output::Output;
+use super::replaced::ReplacedRecords;
 use super::select::reach_of_others;
 use super::space;
 use crate::clock::now_ms;
@@ -15,7 +16,7 @@ use crate::error::MergeError;
 use crate::file_scan::{Bounds, End};
 use crate::file_system::FileHandle;
 use crate::format::{ERAS_REMOVED_MAX, Kind, Parsed, bound_of};
-use crate::hint_file::{Visited, scanner_of, visit_next};
+use crate::hint_file::{Visited, entry_of, scanner_of, visit_next};
 use crate::keydir::{Candidate, position_of};
 use crate::mutation::drops_tombstones_by_age;
 use crate::record::Version;
@@ -40,6 +41,7 @@ pub(super) struct Run<'a> {
     now_ms: u64,
     output: Option<Output>,
     dropped: Dropped<'a>,
+    replaced: ReplacedRecords<'a>,
     merged: Merged,
     input_records: u64,
     expired: Vec<(Vec<u8>, Version)>,
@@ -59,6 +61,7 @@ impl<'a> Run<'a> {
             now_ms: now_ms(),
             output: None,
             dropped: Dropped::new(core),
+            replaced: ReplacedRecords::new(core),
             merged: Merged::default(),
             input_records: 0,
             expired: Vec::new(),
@@ -107,7 +110,10 @@ impl<'a> Run<'a> {
     fn copy(&mut self) -> Result<(), MergeError> {
         let inputs = self.inputs;
         for input in inputs {
-            if let Some(records) = space::records_of_dead(self.core, input) {
+            self.replaced.judge();
+            if let Some(records) = space::records_of_dead(self.core, input)
+                && self.replaced.note_dead_file(input, &mut self.merged)?
+            {
                 self.input_records += records;
                 self.dropped.take_file(input);
                 continue;
@@ -141,7 +147,8 @@ impl<'a> Run<'a> {
             }
             self.pace(input.len().saturating_sub(seen))?;
         }
-        self.complete_output()
+        self.complete_output()?;
+        self.replaced.copy_needed(&mut self.merged)
     }
 
     /// Waits for the budget, and updates the progress of the run.
@@ -161,7 +168,7 @@ impl<'a> Run<'a> {
     /// Copies a record if it is live.
     fn take(
         &mut self,
-        input: &DataFile,
+        input: &'a DataFile,
         offset: u64,
         record: &Parsed<'_>,
         is_cold: bool,
@@ -171,7 +178,11 @@ impl<'a> Run<'a> {
         // Files are below 4 GiB.
         let here = (input.slot, offset as u32);
         let bound = (record.header.kind == Kind::Tombstone).then(|| bound_of(input.id, record.value));
-        let is_dead = !self.core.keydir.is_at(partition, record.header.era, position, here);
+        let newest = self.core.keydir.newest_unless_at(partition, record.header.era, position, here);
+        let is_dead = newest.is_some();
+        if newest.is_some_and(|newest| self.replaced.concerns(partition, newest)) {
+            self.replaced.note(input, &entry_of(input.id, offset, record), &mut self.merged)?;
+        }
         if is_dead || self.is_dropped(partition, record.header.version, bound) {
             self.dropped.take(record, bound);
             return Ok(());

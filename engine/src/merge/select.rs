@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::replaced::needed_bytes;
 use super::space::{self, LOW_TRIGGER};
 use crate::core::Core;
 use crate::data_file::{DataFile, FileSlot};
@@ -65,8 +66,9 @@ pub(super) fn select(core: &Core, due: Due) -> Result<Vec<Arc<DataFile>>, MergeE
     }
     due_files.sort_by_key(|candidate| (std::cmp::Reverse(candidate.dead_percent()), candidate.file.id));
     // Files without live records are merged first: they need no room, not even for an output.
-    if due_files.iter().any(|candidate| space::is_dead(core, &candidate.file)) {
-        due_files.retain(|candidate| space::is_dead(core, &candidate.file));
+    let is_dead = |candidate: &Candidate| candidate.kept == 0 && space::is_dead(core, &candidate.file);
+    if due_files.iter().any(is_dead) {
+        due_files.retain(is_dead);
         let mut dead: Vec<_> = due_files.into_iter().map(|candidate| candidate.file).collect();
         dead.truncate(INPUTS_MAX);
         dead.sort_unstable_by_key(|file| file.id);
@@ -117,7 +119,7 @@ pub(crate) fn dead_bytes(core: &Core, file: &DataFile, dropped: u64) -> u64 {
 
 fn kept_bytes(core: &Core, file: &DataFile, dropped: u64) -> u64 {
     let figures = core.keydir.figures().of(file.slot);
-    figures.live_bytes + figures.tombstone_bytes.saturating_sub(dropped)
+    figures.live_bytes + figures.tombstone_bytes.saturating_sub(dropped) + needed_bytes(core, file)
 }
 
 /// Returns the ids of files whose hints a merge would remove at once.
@@ -139,11 +141,10 @@ fn is_free(file: &&Arc<DataFile>) -> bool {
     !file.is_active() && !file.is_pinned() && !file.is_damaged()
 }
 
-fn is_held(core: &Core, file: &DataFile) -> bool {
-    file.id < core.merges.held_below.load(Ordering::Acquire) && !core.merges.is_space_low()
-}
-
 fn due_files(core: &Core, due: Due) -> Vec<Candidate> {
+    if !core.merges.kept_states.is_known() {
+        return Vec::new();
+    }
     let files = core.files.all();
     let (collectable, waiting) = clean_tombstone_bytes(core, &files);
     let candidate = |file: &Arc<DataFile>| {
@@ -172,7 +173,9 @@ fn reach_in_the_way(core: &Core, files: &[Arc<DataFile>], waiting: &[(u64, u64)]
     if !core.merges.frees_tombstones.load(Ordering::Relaxed) {
         return None;
     }
-    let free = Vec::from_iter(files.iter().filter(is_free).filter(|file| !is_held(core, file)).cloned());
+    // The copies of needed records would have the same reach.
+    let free =
+        Vec::from_iter(files.iter().filter(is_free).filter(|file| needed_bytes(core, file) == 0).cloned());
     let staying = reach_of_others(core, &free).min(core.log.settled_below());
     let freed = waiting.iter().filter(|(bound, _)| *bound < staying);
     let highest = freed.clone().map(|(bound, _)| *bound).max()?;
@@ -180,12 +183,13 @@ fn reach_in_the_way(core: &Core, files: &[Arc<DataFile>], waiting: &[(u64, u64)]
     (copied / COPIED_PER_TOMBSTONE_BYTE <= freed.map(|(_, bytes)| bytes).sum()).then_some(highest)
 }
 
-fn triggered(core: &Core, mut all: Vec<Candidate>, reach_in_the_way: Option<u64>) -> Vec<Candidate> {
-    all.retain(|candidate| !is_held(core, &candidate.file));
+fn triggered(core: &Core, all: Vec<Candidate>, reach_in_the_way: Option<u64>) -> Vec<Candidate> {
     let policy = core.merges.policy();
     // Any two small files fit into one, so each such merge leaves fewer files, and the merges end.
     let small = policy.small_file.min(core.options.max_file_size / 2);
-    let is_small = |candidate: &Candidate| candidate.file.len() < small;
+    // Needed records would get a file of their own again.
+    let is_small =
+        |candidate: &Candidate| candidate.file.len() < small && needed_bytes(core, &candidate.file) == 0;
     let urgent = core.merges.is_urgent() || space::is_bloated(core);
     let trigger = u64::from(policy.trigger).min(if urgent { LOW_TRIGGER } else { 100 });
     // A single small file would only be copied.

@@ -1,13 +1,14 @@
 //! Finds the records that a partition had at an earlier version, as long as no merge has removed them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Store;
 use crate::error::ReadError;
 use crate::format::standing::Standing;
+use crate::kept_states::KeptStates;
 use crate::keydir::position_of;
 use crate::past::sources::{Place, Sources, retry};
 use crate::record::{InventoryEntry, Record, Version};
@@ -17,18 +18,17 @@ use crate::slots::Partition;
 type Former = BTreeMap<Bytes, Option<(InventoryEntry, Place)>>;
 
 impl Store {
-    /// Keeps the present files out of merges, so that replaced records stay. Later files are merged as usual.
-    /// Low space and [`Store::merge`] override the hold.
+    /// Lets all merges keep the states that this function names for each partition. It must be quick, and
+    /// must neither use nor own this store.
     #[doc(hidden)]
-    pub fn hold_merges(&self, holds: bool) {
-        let below = if holds { self.0.directory.highest_id() + 1 } else { 0 };
-        self.0.merges.held_below.store(below, Ordering::Release);
+    pub fn keep_states(&self, states: impl Fn(Partition) -> KeptStates + Send + Sync + 'static) {
+        self.0.merges.kept_states.set(Some(Arc::new(states)));
     }
 
-    /// Returns whether files are kept out of merges.
+    /// Lets no merge begin until [`Store::keep_states`] is called.
     #[doc(hidden)]
-    pub fn holds_merges(&self) -> bool {
-        self.0.merges.held_below.load(Ordering::Acquire) > 0
+    pub fn await_kept_states(&self) {
+        self.0.merges.kept_states.set(None);
     }
 
     /// Returns the newest records up to a version that the files have at these positions, without a proof.
@@ -159,17 +159,11 @@ mod tests {
             count
         };
         store.write_all_hints().unwrap();
-        store.hold_merges(true);
-        for version in 61..70 {
-            let value = Some(Bytes::from_static(b"later"));
-            store
-                .apply(vec![Record { key: "b".into(), version, expiry_ms: 0, user_flags: 0, value }])
-                .unwrap();
-            store.write_all_hints().unwrap();
-        }
-        assert!(store.run_once().unwrap().files > 0, "later files are not held");
         assert_eq!(count_found(), 60);
         store.merge().unwrap();
         assert!((1..10).contains(&count_found()));
     }
 }
+
+#[cfg(test)]
+mod kept_tests;

@@ -63,7 +63,9 @@ mod tests {
         for len in 0..=6 {
             for digits in 0..4_usize.pow(len) {
                 let list: Vec<_> = (0..len).map(|place| (digits / 4_usize.pow(place) % 4, place)).collect();
-                let (mut expected, mut compared, mut keyed) = (list.clone(), list.clone(), list);
+                let mut expected = list.clone();
+                let mut compared = list.clone();
+                let mut keyed = list;
                 expected.sort_by_key(|item| item.0);
                 compared.index_sort_by(|a, b| a.0.cmp(&b.0));
                 keyed.index_sort_by_key(|item| item.0);

@@ -6,6 +6,8 @@
 
 pub mod data;
 mod partition;
+#[doc(hidden)]
+pub mod recovery;
 
 use caskade_api as api;
 #[cfg(test)]

@@ -150,6 +150,10 @@ pub enum TwoPhase {
     /// its transaction can take effect at any moment from then on. Protocol 4.
     #[doc(hidden)]
     Hide { keys: Vec<Bytes>, blind: Vec<u32>, waits: bool, bytes_max: u64 },
+    /// Asks whether all earlier writes of a partition have the copies that `min_replicas_to_write` demands.
+    /// Answers [`Outcome::Changed`]. Protocol 6.
+    #[doc(hidden)]
+    CheckCopies,
 }
 
 impl TwoPhase {
@@ -179,7 +183,11 @@ impl TwoPhase {
 
     /// Returns whether it counts as a write: its outcome is unknown after a lost answer.
     pub fn writes(&self) -> bool {
-        !self.locks() && !matches!(self, Self::Resolve { .. } | Self::Fetch { .. } | Self::Poll | Self::Abort)
+        !self.locks()
+            && !matches!(
+                self,
+                Self::Resolve { .. } | Self::Fetch { .. } | Self::Poll | Self::Abort | Self::CheckCopies
+            )
     }
 
     /// Returns whether it asks for locks.
@@ -206,6 +214,7 @@ impl TwoPhase {
             | Self::Fetch { .. }
             | Self::Apply
             | Self::Poll
+            | Self::CheckCopies
             | Self::Abort => 0,
         }
     }

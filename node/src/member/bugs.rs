@@ -8,5 +8,7 @@ caskade_engine::planted_bugs! {
         WeakStoreIsSuspect,
         /// R17: an older copy of a directory registers at another address while its original is down.
         CopyTakesPlace,
+        /// R17: such a copy needs no verdict once it is elected as the coordinator.
+        CopyJudgesItself,
     }
 }

@@ -7,11 +7,9 @@
 //! of their own.
 
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use caskade_engine::replicated::Store;
+use caskade_engine::replicated::{Store, metadata_file_name};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
@@ -37,33 +35,6 @@ const COPY_NOTE: &str = "copy";
 /// Returns whether a member announces other addresses than those with which it is registered.
 pub(super) fn has_moved(state: &ClusterState, node: NodeId, addrs: &[String]) -> bool {
     state.member(node).is_some_and(|member| member.announcement.peer_addrs != addrs)
-}
-
-/// The progress of a process with the check of its [relocation](super::relocation).
-pub(super) struct Relocation {
-    /// Whether its directory knows the node at another address.
-    pub(super) has_moved: bool,
-    pub(super) is_admitted: AtomicBool,
-    /// Monotonic time at which it first knew a coordinator.
-    pub(super) began_ms: OnceLock<u64>,
-}
-
-impl Relocation {
-    /// Creates it for a node with these addresses, whose directory has this state.
-    pub(super) fn new(state: &ClusterState, node: NodeId, addrs: &[String]) -> Self {
-        let has_moved = has_moved(state, node, addrs);
-        Self { has_moved, is_admitted: AtomicBool::new(!has_moved), began_ms: OnceLock::new() }
-    }
-
-    /// Returns whether the node still needs the coordinator's verdict.
-    pub(super) fn is_open(&self) -> bool {
-        !self.is_admitted.load(Ordering::Acquire)
-    }
-
-    /// Notes that a member has introduced itself at a bootstrap address.
-    pub(super) fn note_listed_member(&self) {
-        self.is_admitted.store(true, Ordering::Release);
-    }
 }
 
 /// A member's directory at a start, and the settings with which it starts.
@@ -139,7 +110,8 @@ impl StartingDirectory<'_> {
         let name = self.state.name_of(self.identity.node);
         refusal(&format!(
             "at an earlier start it has found the original node {name} running (if that one is lost for \
-             good, and this copy should take its place, delete {STORE_FOLDER}/{COPY_NOTE}.kept here)"
+             good, and this copy should take its place, delete {STORE_FOLDER}/{} here)",
+            metadata_file_name(COPY_NOTE)
         ))
     }
 }
@@ -152,7 +124,7 @@ fn copy_note(secret: Option<&ClusterSecret>) -> Vec<u8> {
 
 /// Returns the path of the note that forbids a start with this secret, without opening the store. Blocks.
 pub(crate) fn forbidding_note(data_dir: &Path, secret: Option<&ClusterSecret>) -> Option<PathBuf> {
-    let path = data_dir.join(STORE_FOLDER).join(format!("{COPY_NOTE}.kept"));
+    let path = data_dir.join(STORE_FOLDER).join(metadata_file_name(COPY_NOTE));
     (std::fs::read(&path).ok()? == copy_note(secret)).then_some(path)
 }
 

@@ -4,14 +4,18 @@
 //! address it joins only if its bootstrap list names a running member, which shows the operator's intent. The
 //! search for the [original](super::original) asks the same, but reaches nobody while the cluster is down.
 
-use std::sync::atomic::Ordering;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+
+use futures::future::join_all;
 
 use super::Member;
 use super::bugs::MemberBug;
-use super::original::{Relocation, has_moved, older_directory};
+use super::original::{has_moved, older_directory};
 use crate::api::Event;
 use crate::cluster::starts::Mark;
+use crate::cluster::state::ClusterState;
 use crate::control::{ControlAnswer, ControlRequest, Moved};
 use crate::id::NodeId;
 
@@ -21,6 +25,33 @@ const LISTED_WAIT_MS: u64 = 2_000;
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum of the characters of a peer's address in an event.
 const ADDR_CHARS_MAX: usize = 256;
+
+/// The progress of a process with the check of its new address.
+pub(super) struct Relocation {
+    /// Whether its directory knows the node at another address.
+    pub(super) has_moved: bool,
+    is_admitted: AtomicBool,
+    /// Monotonic time at which it first knew a coordinator.
+    began_ms: OnceLock<u64>,
+}
+
+impl Relocation {
+    /// Creates it for a node with these addresses, whose directory has this state.
+    pub(super) fn new(state: &ClusterState, node: NodeId, addrs: &[String]) -> Self {
+        let has_moved = has_moved(state, node, addrs);
+        Self { has_moved, is_admitted: AtomicBool::new(!has_moved), began_ms: OnceLock::new() }
+    }
+
+    /// Returns whether the node still needs the coordinator's verdict.
+    pub(super) fn is_open(&self) -> bool {
+        !self.is_admitted.load(Ordering::Acquire)
+    }
+
+    /// Notes that a member has introduced itself at a bootstrap address.
+    pub(super) fn note_listed_member(&self) {
+        self.is_admitted.store(true, Ordering::Release);
+    }
+}
 
 impl Member {
     /// Checks that this process may ask the coordinator for its registration, and ends it if it is a copy.
@@ -32,8 +63,9 @@ impl Member {
         if !self.relocation.is_open() || MemberBug::CopyTakesPlace.is_planted() {
             return Ok(());
         }
+        let judges = self.judges(coordinator);
         // An older coordinator does not know the question.
-        if coordinator != self.id && self.topology.state().uses_protocol_5() {
+        if !judges.is_empty() && self.topology.state().uses_protocol_5() {
             let now_ms = self.host.monotonic_ms();
             if !self.settings.bootstrap.is_empty()
                 && now_ms < *began_ms.get_or_init(|| now_ms) + LISTED_WAIT_MS
@@ -44,19 +76,38 @@ impl Member {
                 Mark { incarnation: self.incarnation(), count: self.marks.found().unwrap_or(u64::MAX) };
             let addr = self.addresses.own().first().cloned().unwrap_or_default();
             let question = ControlRequest::Moved(Moved { node: self.id, addr, apart: Some(mark) });
-            match self.control.ask(coordinator, question, VERDICT_TIMEOUT).await? {
-                ControlAnswer::LastMark(_) => {}
+            let asking =
+                judges.iter().map(|judge| self.control.ask(*judge, question.clone(), VERDICT_TIMEOUT));
+            let answers = join_all(asking).await;
+            for (judge, answer) in judges.iter().zip(&answers) {
                 // Release 0.4.0 registers a node from its reports, and then compares it with its own start.
-                ControlAnswer::Refused(_) if self.is_registered_here() => {}
-                ControlAnswer::Refused(reason) => {
-                    self.lifecycle.refuse(older_directory("the coordinator", &self.name_of(self.id)));
-                    return Err(reason);
+                if let Ok(ControlAnswer::Refused(reason)) = answer
+                    && !self.is_registered_here()
+                {
+                    let judge = format!("node {}", self.name_of(*judge));
+                    self.lifecycle.refuse(older_directory(&judge, &self.name_of(self.id)));
+                    return Err(reason.clone());
                 }
-                other => return Err(format!("the coordinator has not judged its new address: {other:?}")),
+            }
+            if !answers
+                .iter()
+                .any(|it| matches!(it, Ok(ControlAnswer::LastMark(_) | ControlAnswer::Refused(_))))
+            {
+                return Err(format!("no member has judged its new address: {answers:?}"));
             }
         }
         is_admitted.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Returns the coordinator, or the other voters if they have elected this node. Some of them then run.
+    fn judges(&self, coordinator: NodeId) -> Vec<NodeId> {
+        let mut judges = vec![coordinator];
+        if coordinator == self.id && !MemberBug::CopyJudgesItself.is_planted() {
+            judges.extend(self.topology.voters());
+        }
+        judges.retain(|judge| *judge != self.id);
+        judges
     }
 
     /// Returns whether the cluster has registered this process with its present addresses.

@@ -104,8 +104,8 @@ pub(crate) fn open(
         return Err(vanished(&dir, data_dir, what, because).into());
     }
     let (engine, recovery) = replicated::Store::open(options)?;
-    // The data plane releases them once it needs no replaced record (rule R31).
-    engine.hold_merges(true);
+    // Only the committed state shows which replaced records a recovery may need (rule R31).
+    engine.await_kept_states();
     if let Ok(machine) = crate::api::machine::read(Path::new("/proc/self"), data_dir) {
         // The other half is for the keydir, the connections and other programs.
         engine.set_cacheable_bytes(machine.memory_bytes / 2);

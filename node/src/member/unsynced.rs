@@ -102,7 +102,8 @@ mod tests {
             options.sync = sync;
             UnsyncedNote::begin(&Store::open(options).unwrap().0, boot)
         };
-        let (weak, always) = (SyncPolicy::Never, SyncPolicy::Always);
+        let weak = SyncPolicy::Never;
+        let always = SyncPolicy::Always;
         assert!(!start(weak, 1).may_have_lost(), "a new store");
         assert!(!start(weak, 1).may_have_lost(), "a killed process");
         start(weak, 1).note_closed();

@@ -294,7 +294,7 @@ impl ModelLog {
 
     /// Makes a voter stand for election, as requested. It wins if it reaches a majority, but another voter
     /// may win first.
-    fn stand(&self, id: NodeId) {
+    pub(crate) fn stand(&self, id: NodeId) {
         let mut log = self.log.lock();
         let elects = log.voters.contains(&id) && log.leader != Some(id) && self.majority(&log, id, u64::MAX);
         if !elects || log.streams.of("election").random_ratio(1, 10) {

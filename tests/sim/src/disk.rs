@@ -11,6 +11,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::machine::SimMachine;
+use crate::settings::{self, Choice};
 
 /// Pause between two merges and checks for hint files.
 const MAINTENANCE_PAUSE: Duration = Duration::from_secs(3);
@@ -113,8 +114,9 @@ pub(crate) async fn run_disk(
         if maintained.elapsed() >= MAINTENANCE_PAUSE {
             speed.responds().await;
             maintained = Instant::now();
-            // With a weak sync policy the merge is complete, so that it drops tombstones as early as allowed.
-            let result = if sync == SyncPolicy::Always { engine.run_once() } else { engine.merge() };
+            // In the kinds that lose unsynced bytes, a complete merge drops tombstones as early as allowed.
+            let is_complete = sync != SyncPolicy::Always && !settings::has(Choice::WeakSync);
+            let result = if is_complete { engine.merge() } else { engine.run_once() };
             // The next append reports a full or failed disk.
             if let Err(error) = result {
                 tracing::info!(%error, "no merge");

@@ -12,7 +12,8 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::schedule::Scene;
-use crate::world::World;
+use crate::settings::{self, Choice};
+use crate::world::{Shape, World};
 
 /// Kinds of faults of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -99,6 +100,12 @@ pub enum Profile {
 }
 
 impl Profile {
+    /// Returns whether its faults or its clients may take acknowledged writes of other clients back.
+    pub(crate) fn may_lose_writes(self) -> bool {
+        use Profile::{Flush, GiveUp, OlderBase, Reassembly, Restored, RestoredVotes, Takeover};
+        matches!(self, Takeover | Restored | RestoredVotes | OlderBase | Flush | Reassembly | GiveUp)
+    }
+
     /// Returns whether it names clients of collections, and leaves the faults to the seed.
     pub(crate) fn has_collections(self) -> bool {
         matches!(self, Self::Collections | Self::Scripts | Self::Large)
@@ -246,6 +253,7 @@ impl World {
                 self.note(&format!("node {node} joins"));
                 self.start(node);
             }
+            Fault::Leave(node) | Fault::Remove(node) if !self.can_spare(node) => {}
             Fault::Leave(node) => self.leave(node),
             Fault::Remove(node) => self.remove(node),
             Fault::Drain(node, drained) => self.drain(node, drained),
@@ -302,6 +310,14 @@ impl World {
             self.note(&format!("the wall clock of node {node} is set, wrong by {skew_ms} ms"));
             self.nodes[node].clocks.set_wall_clock(skew_ms);
         }
+    }
+
+    /// Returns whether the cluster can take writes without this node, if they need followers.
+    fn can_spare(&self, node: usize) -> bool {
+        let state = self.log.state();
+        let others = state.members.iter().filter(|(id, _)| **id != self.nodes[node].id);
+        let holders = others.filter(|(_, member)| state.share_of(member) > 0).count();
+        self.settings.min_replicas_to_write == 0 || holders > self.settings.min_replicas_to_write as usize
     }
 
     fn leave(&mut self, node: usize) {
@@ -423,14 +439,17 @@ impl World {
     /// Ends all faults and pauses; [`World::restart_failed`] starts the nodes that have ended.
     pub fn heal(&mut self) {
         self.note("everything heals");
+        self.are_neighbours_stopped = true;
         self.network.heal();
+        let sync_pause =
+            if settings::has(Choice::WeakSync) { Shape::WEAK_SYNC_PAUSE } else { Shape::SYNC_PAUSE };
         self.full_disks.clear();
         self.fault_us = crate::machine::virtual_us();
         for number in 0..self.nodes.len() {
             self.nodes[number].disk.clear_faults();
             self.nodes[number].disk.set_capacity(None);
             self.log.make_late(self.nodes[number].id, 0);
-            self.set_sync_pause(number, Duration::from_millis(2));
+            self.set_sync_pause(number, sync_pause);
             self.nodes[number].speed.set_hangs(false);
             self.pause(number, false);
         }

@@ -25,6 +25,7 @@ pub mod run;
 pub mod scale;
 pub mod schedule;
 pub mod sequences;
+pub mod settings;
 mod sides;
 mod socket;
 mod streams;

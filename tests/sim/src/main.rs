@@ -12,6 +12,7 @@ use caskade_sim::faults::{Attack, Profile};
 use caskade_sim::run::{Failed, Report, run, run_scene};
 use caskade_sim::schedule::Scene;
 use caskade_sim::sequences::{LAYOUTS, Layout, search};
+use caskade_sim::settings::{self, Choice};
 use caskade_sim::{FORMER_BUGS, FormerBug, together};
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
@@ -39,6 +40,9 @@ struct Args {
     /// Puts the clients' keys into databases that are kept together.
     #[arg(long)]
     together: bool,
+    /// Gives each seed exactly these choices, or none, instead of drawing them. A planted bug gets none.
+    #[arg(long, value_enum, num_args = 0..)]
+    choices: Option<Vec<Choice>>,
     /// Runs one seed, and logs every step of every node (RUST_LOG sets the detail).
     #[arg(long)]
     replay: Option<u64>,
@@ -49,7 +53,7 @@ struct Args {
     #[arg(long)]
     list: bool,
     /// Plays the scene of a former bug: a name that `--list-former-bugs` prints.
-    #[arg(long, value_parser = former_bug, conflicts_with_all = ["faults", "scene", "together", "plant"])]
+    #[arg(long, value_parser = former_bug, conflicts_with_all = ["faults", "scene", "together", "choices", "plant"])]
     former_bug: Option<&'static FormerBug>,
     /// Plants the former bug, so that its scene must fail.
     #[arg(long, requires = "former_bug")]
@@ -117,7 +121,16 @@ impl Args {
         let mut flags = vec!["--faults".to_owned(), name(&profile)];
         flags.extend(scene.iter().flat_map(|scene| ["--scene".to_owned(), name(scene)]));
         flags.extend(self.together.then(|| "--together".to_owned()));
+        if let Some(choices) = self.fixed_choices() {
+            flags.push("--choices".to_owned());
+            flags.extend(choices.iter().map(name));
+        }
         flags
+    }
+
+    /// Returns the choices unless each seed draws its own. A new choice so moves no seed of a planted bug.
+    fn fixed_choices(&self) -> Option<&[Choice]> {
+        self.choices.as_deref().or(self.plant.is_some().then_some(&[]))
     }
 }
 
@@ -343,6 +356,7 @@ fn main() -> ExitCode {
         }
         together::turn_on();
     }
+    args.fixed_choices().into_iter().for_each(settings::fix);
     if let Some(seed) = args.one {
         return print_result(seed, &args, args.run(seed));
     }

@@ -126,6 +126,8 @@ struct State {
     slow: BTreeMap<NodeId, u32>,
     /// Directions whose messages take this much longer.
     delayed: BTreeMap<Pair, Duration>,
+    /// Further delay of the calls that carry copies.
+    bulk_delay: Duration,
     /// The time that every message takes, unless the seed draws it.
     fixed: Option<Duration>,
     /// Most unanswered calls at one time.
@@ -155,6 +157,7 @@ impl SimNetwork {
             blocked: BTreeMap::new(),
             slow: BTreeMap::new(),
             delayed: BTreeMap::new(),
+            bulk_delay: Duration::ZERO,
             fixed: None,
             calls_max: 0,
             heard: BTreeMap::new(),
@@ -230,6 +233,11 @@ impl SimNetwork {
         state.delayed.clear();
         drop(state);
         self.changed.send_modify(|count| *count += 1);
+    }
+
+    /// Adds a delay to the calls that carry copies, so that the writes of clients overtake them.
+    pub(crate) fn delay_bulk(&self, delay: Duration) {
+        self.state.lock().bulk_delay = delay;
     }
 
     /// Multiplies the delays of a node's messages, sent and received; 1 is normal.
@@ -478,7 +486,10 @@ impl State {
             _ => rng.random_range(50..1_000),
         };
         let slow = |id| self.slow.get(&id).copied().unwrap_or(1);
-        let added = self.delayed.get(&(from, to)).copied().unwrap_or_default();
+        let mut added = self.delayed.get(&(from, to)).copied().unwrap_or_default();
+        if matches!(draw, Draw::Calls { class, answers: false } if class == Class::Bulk as u8) {
+            added += self.bulk_delay;
+        }
         self.fixed.unwrap_or(Duration::from_micros(micros)) * slow(from).max(slow(to)) + added
     }
 }

@@ -18,6 +18,7 @@ pub(crate) mod hashes;
 mod messages;
 mod model;
 pub(crate) mod moves;
+pub(crate) mod neighbours;
 pub(crate) mod pipelines;
 mod queue;
 mod reply;

@@ -7,15 +7,16 @@ mod commits;
 mod flush;
 mod ledger;
 mod lost_disk;
+mod mishaps;
 mod older_base;
 mod pairs;
+mod report;
 mod restored;
 mod restored_votes;
 mod soak;
 mod standby;
 
-use std::cell::RefCell;
-use std::fmt;
+use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
+pub(crate) use self::mishaps::start_copy;
+pub use self::report::{Failed, Report};
 use crate::FormerBug;
 use crate::clients::{Clients, halves, is_pair, partitions};
 use crate::collections::{self, Collections};
@@ -42,6 +45,7 @@ use crate::moments::Moments;
 use crate::past;
 use crate::schedule::{Scene, draw};
 use crate::sequences::{LAYOUTS, search};
+use crate::settings::{self, Choice};
 use crate::sides;
 use crate::walks::Walks;
 use crate::world::{Shape, SimNode, World};
@@ -64,8 +68,6 @@ const EQUAL_MAX: Duration = Duration::from_secs(2);
 const EQUAL_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between two checks whether everything has healed.
 const HEAL_PAUSE: Duration = Duration::from_millis(250);
-/// Sync policy of nodes with weak sync. The simulation itself decides when they sync.
-const WEAK_SYNC: SyncPolicy = SyncPolicy::Interval(400);
 /// Time limit and number of tries to read a key at the end.
 const FINAL_PATIENCE: Duration = Duration::from_secs(15);
 const FINAL_TRIES: usize = 20;
@@ -75,98 +77,12 @@ const WRITE_TRIES: usize = 40;
 /// Time for which clients try to use collections before an upgrade, in milliseconds.
 const BEFORE_UPGRADE_MS: u64 = 600;
 
-/// Result of a clean simulation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
-    /// Operations of clients.
-    pub operations: u64,
-    /// Operations with an unknown outcome, of these.
-    pub unknown: u64,
-    /// Acknowledged writes.
-    pub acknowledged: u64,
-    /// Faults done.
-    pub faults: u64,
-    /// Simulated milliseconds.
-    pub simulated_ms: u64,
-    /// Epoch at the end.
-    pub epoch: u64,
-    /// Elections of a coordinator.
-    pub elections: u64,
-    /// Takeovers.
-    pub takeovers: u64,
-    /// Former values of keys that were compared with the operations of the clients.
-    pub former: u64,
-    /// Records that the readers of the feed received.
-    pub changes: u64,
-    /// Gaps that nodes reported to these readers.
-    pub gaps: u64,
-    /// Give-ups that the operator needed.
-    pub give_ups: u64,
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            operations,
-            unknown,
-            acknowledged,
-            faults,
-            simulated_ms,
-            epoch,
-            elections,
-            takeovers,
-            former,
-            changes,
-            gaps,
-            give_ups,
-        } = self;
-        write!(
-            f,
-            "clean operations={operations} unknown={unknown} acknowledged={acknowledged} faults={faults} \
-             simulated_ms={simulated_ms} epoch={epoch} elections={elections} takeovers={takeovers} \
-             former={former} changes={changes} gaps={gaps} give_ups={give_ups}"
-        )
-    }
-}
-
-impl Report {
-    /// Returns the report that a line displays; `None` for any other line.
-    pub fn parse(line: &str) -> Option<Self> {
-        let figures = line.strip_prefix("clean ")?;
-        let figure = |name: &str| -> Option<u64> {
-            let found = figures.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-            found?.parse().ok()
-        };
-        Some(Self {
-            operations: figure("operations")?,
-            unknown: figure("unknown")?,
-            acknowledged: figure("acknowledged")?,
-            faults: figure("faults")?,
-            simulated_ms: figure("simulated_ms")?,
-            epoch: figure("epoch")?,
-            elections: figure("elections")?,
-            takeovers: figure("takeovers")?,
-            former: figure("former")?,
-            changes: figure("changes")?,
-            gaps: figure("gaps")?,
-            give_ups: figure("give_ups")?,
-        })
-    }
-}
-
-/// Reason and trace of a failed seed.
-#[derive(Debug)]
-pub struct Failed {
-    /// The violated invariant.
-    pub why: String,
-    /// The trace, in order.
-    pub trace: Vec<String>,
-}
-
 thread_local! {
     /// First panic of this thread's simulation that a task caught: the runtime would continue without that
     /// task.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// Whether the faults of this thread's simulation may take acknowledged writes.
+    static MAY_LOSE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Installs a hook, once, that makes every panic on a simulation's thread fail its seed.
@@ -194,7 +110,12 @@ pub fn run(seed: u64, attack: Attack) -> Result<Report, Failed> {
             search(LAYOUTS[(seed.saturating_sub(1) % LAYOUTS.len() as u64) as usize], PROTOCOL_MAX)?;
         return Ok(Report { faults: searched.states as u64, ..Report::default() });
     }
-    on_virtual_time(seed, move || simulate(seed, attack))
+    let faults = faults_of(seed, attack).profile;
+    settings::choose(seed, &[attack.profile, faults]);
+    on_virtual_time(seed, move || {
+        MAY_LOSE.set(faults.may_lose_writes());
+        simulate(seed, attack)
+    })
 }
 
 /// Plays the scene of a former bug, as [`run`] runs a seed.
@@ -268,7 +189,7 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
     let takeovers = profile == Profile::Takeover;
     let (nodes, replicas, formed) = if takeovers { (2, 2, true) } else { (nodes, replicas, formed) };
     let (sync_pause, sync) = match profile {
-        Profile::Weak => (Shape::WEAK_SYNC_PAUSE, WEAK_SYNC),
+        Profile::Weak => (Shape::WEAK_SYNC_PAUSE, Shape::WEAK_SYNC),
         _ => (Shape::SYNC_PAUSE, SyncPolicy::Always),
     };
     let is_old = asked == Profile::Collections && profile == Profile::Membership && rng.random();
@@ -357,6 +278,7 @@ async fn phases(
     apply_faults(world, &mut watched, &schedule, length_ms).await?;
     world.lock().heal();
     wait_healed(world, &mut watched, HEAL_MAX).await.map_err(|why| format!("it did not heal: {why}"))?;
+    mishaps::play(world, rng).await?;
     walks.iter().for_each(Walks::stop_writing);
     moments.iter().for_each(Moments::stop_writing);
     clients.stop().await;
@@ -390,8 +312,10 @@ async fn phases(
         Some(collections) => collections.finish(rng).await?,
         None => 0,
     };
-    let report =
-        check_history(rng, attack.profile == Profile::Membership && !shape.is_old, &clients, &world.lock())?;
+    // A reboot ends the history of a weak store.
+    let must_reach =
+        attack.profile == Profile::Membership && !shape.is_old && !settings::has(Choice::WeakSync);
+    let report = check_history(rng, must_reach, &clients, &world.lock())?;
     Ok(Report {
         operations: report.operations + transactions,
         faults: schedule.len() as u64,
@@ -531,11 +455,15 @@ pub(crate) async fn wait_healed(
             missing(&world)
         };
         match missing {
-            None => return Ok(()),
+            None => break,
             Some(why) if began.elapsed() > limit => return Err(why),
             Some(_) => tokio::time::sleep(HEAL_PAUSE).await,
         }
     }
+    if !std::mem::replace(&mut world.lock().has_formed, true) {
+        crate::resp::neighbours::start(world, MAY_LOSE.get());
+    }
+    Ok(())
 }
 
 /// Returns the reason why the cluster is not whole.
@@ -564,6 +492,7 @@ fn missing(world: &World) -> Option<String> {
 /// Checks what must hold at the end. Nodes still remove expired keys by themselves: a tombstone may be on its
 /// way to some of the copies, so a check that fails is repeated for [`EQUAL_MAX`].
 async fn wait_equal(world: &Arc<Mutex<World>>) -> Result<(), String> {
+    world.lock().are_neighbours_stopped = true;
     let began = tokio::time::Instant::now();
     loop {
         let checked = invariants::healed().iter().try_for_each(|invariant| invariant.check(&world.lock()));

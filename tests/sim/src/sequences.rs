@@ -4,9 +4,13 @@
 //! and [`model`] reduces each disk to a set of writes. After each event, every acknowledged write must be on
 //! as many disks as the cluster has copies, counting the lost ones. From each state, a start of all remaining
 //! nodes must serve every write, and end every plan.
+//!
+//! Some clusters also have [`records`], which the real module `recovery` decides about.
 
 mod model;
+mod records;
 mod shape;
+mod stores;
 
 use std::collections::HashSet;
 use std::fmt;
@@ -16,34 +20,34 @@ use self::model::{Event, Model};
 use crate::run::Failed;
 
 /// The clusters, and the depths that take seconds.
-pub const LAYOUTS: [Layout; 5] = [
-    Layout { name: "three nodes", weights: &[100; 3], copies: 2, losses: 1, grows: false, depth: 6 },
-    Layout {
-        name: "three nodes and a join",
-        weights: &[100; 3],
-        copies: 2,
-        losses: 1,
-        grows: true,
-        depth: 4,
-    },
-    Layout { name: "four nodes", weights: &[100; 4], copies: 2, losses: 1, grows: false, depth: 4 },
-    Layout {
-        name: "two nodes and a witness",
-        weights: &[100, 100, 0],
-        copies: 2,
-        losses: 1,
-        grows: false,
-        depth: 6,
-    },
+pub const LAYOUTS: [Layout; 8] = [
+    THREE,
+    Layout { name: "three nodes and a join", grows: true, depth: 4, ..THREE },
+    Layout { name: "four nodes", weights: &[100; 4], depth: 4, ..THREE },
+    PAIR,
     Layout {
         name: "five nodes with three copies",
         weights: &[100; 5],
         copies: 3,
         losses: 2,
-        grows: false,
         depth: 3,
+        ..THREE
     },
+    Layout { name: "three nodes, with records", has_records: true, depth: 5, ..THREE },
+    Layout { name: "two nodes and a witness, with records", has_records: true, depth: 5, ..PAIR },
+    Layout { name: "three copies, with records", has_records: true, copies: 3, depth: 4, ..THREE },
 ];
+
+const THREE: Layout = Layout {
+    name: "three nodes",
+    weights: &[100; 3],
+    copies: 2,
+    losses: 1,
+    grows: false,
+    has_records: false,
+    depth: 6,
+};
+const PAIR: Layout = Layout { name: "two nodes and a witness", weights: &[100, 100, 0], ..THREE };
 
 /// Result of a search that found no fault.
 #[derive(Clone, Copy, Debug)]

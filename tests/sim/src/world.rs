@@ -1,5 +1,7 @@
 //! The simulated cluster: its nodes with their disks and processes, and the operations on them.
 
+mod founding;
+
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,10 +13,7 @@ use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::testing::FaultyFileSystem;
 use caskade_engine::{Options, SyncPolicy};
-use caskade_node::cluster::operations::AdminOperation;
-use caskade_node::cluster::state::{
-    Announcement, Change, ClusterState, PrimaryRef, ReplicaRef, ReplicaRole, StoreCondition,
-};
+use caskade_node::cluster::state::{Announcement, StoreCondition};
 use caskade_node::config::Settings;
 use caskade_node::coordinator::supported_versions;
 use caskade_node::data::DamageFound;
@@ -23,7 +22,7 @@ use caskade_node::host::Host;
 use caskade_node::id::{ClusterId, Incarnation, NodeId, Partition};
 use caskade_node::member::BUILD;
 use caskade_node::net::Peers;
-use caskade_node::runtime::{Node, Parts, together_at_founding};
+use caskade_node::runtime::{Node, Parts};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -34,9 +33,9 @@ use crate::agreement::ModelLog;
 use crate::disk::{DiskSpeed, run_disk};
 use crate::machine::{Clocks, Handle, SimMachine};
 use crate::network::SimNetwork;
+use crate::settings::{self, Choice};
 use crate::socket::Socket;
 use crate::takeover::note_superseded;
-use crate::together;
 
 /// Name of the cluster of a simulation that has only one.
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xca; 16]);
@@ -57,10 +56,6 @@ const HISTORY_WITH_PAGES_BYTES_MAX: u64 = 256 << 20;
 const TOMBSTONE_KEEP_S: [u64; 5] = [0, 0, 0, 3, 3600];
 /// Connections that wait for a paused node.
 const BACKLOG: usize = 128;
-
-/// Members of a formed cluster that are placed in the ring one after the other; further ones are placed at
-/// once.
-const ONE_BY_ONE_MAX: usize = 16;
 
 /// Properties of the cluster of a seed.
 #[derive(Clone, Debug)]
@@ -88,6 +83,8 @@ impl Shape {
     pub const SYNC_PAUSE: Duration = Duration::from_millis(2);
     /// The same with weak sync.
     pub const WEAK_SYNC_PAUSE: Duration = Duration::from_millis(400);
+    /// Sync policy of nodes with weak sync. The simulation itself decides when they sync.
+    pub const WEAK_SYNC: SyncPolicy = SyncPolicy::Interval(400);
 }
 
 /// Running process of a node.
@@ -205,6 +202,11 @@ pub struct World {
     pub(crate) settings: Settings,
     /// Bytes of the reserve of the stores that are opened from now on.
     pub(crate) reserve_bytes: u64,
+    /// The place of the node that starts with the weight 0.
+    witness: Option<usize>,
+    pub(crate) has_formed: bool,
+    /// Whether the [further clients](crate::resp::neighbours) have to end.
+    pub(crate) are_neighbours_stopped: bool,
     sync_pause: Duration,
     pub(crate) takeovers: bool,
     trace: Arc<Trace>,
@@ -242,6 +244,7 @@ impl World {
     /// Does the same for one of several clusters. With a name of its own, it has right clocks.
     pub(crate) fn named(cluster_id: ClusterId, seed: u64, shape: &Shape, mut settings: Settings) -> Self {
         crate::machine::begin(Instant::now());
+        let shape = &founding::apply_choices(shape, &mut settings);
         let mut rng = StdRng::seed_from_u64(seed);
         let network = SimNetwork::new(rng.random());
         let log = ModelLog::new(rng.random(), network.clone());
@@ -283,6 +286,9 @@ impl World {
             weak_losses: 0,
             settings,
             reserve_bytes: 0,
+            witness: (settings::has(Choice::Witness) && shape.nodes > 2).then(|| shape.nodes - 1),
+            has_formed: false,
+            are_neighbours_stopped: false,
             sync_pause: shape.sync_pause,
             takeovers: shape.takeovers,
             trace: Arc::default(),
@@ -290,6 +296,8 @@ impl World {
         for _ in 0..shape.nodes {
             world.add_node();
         }
+        let protocol_max = world.settings.protocol_max;
+        world.note(&format!("the choices are {:?}, with protocol_max = {protocol_max}", settings::chosen()));
         world.found(shape, seed);
         for number in 0..shape.nodes {
             world.start(number);
@@ -312,46 +320,6 @@ impl World {
                 return seed;
             }
         }
-    }
-
-    /// Founds the cluster: with its first node alone, or with all of them, each with its empty share.
-    fn found(&self, shape: &Shape, seed: u64) {
-        let (replication_factor, lease_ms) = (shape.replicas, self.settings.lease_ms);
-        let founder = self.announcement(0, 1);
-        let mut changes = together_at_founding(&together::numbers(), founder.protocol);
-        // In these seeds the coordinator places the homes later, as after `caskctl database together`.
-        changes.retain(|change| !seed.is_multiple_of(3) || !matches!(change, Change::WeighHomes { .. }));
-        let rebuild_delay_ms = self.settings.rebuild_delay_ms;
-        let found = Change::Found {
-            cluster_id: self.cluster_id,
-            replication_factor,
-            lease_ms,
-            rebuild_delay_ms,
-            founder,
-        };
-        let mut state = ClusterState::default();
-        changes.insert(0, found);
-        state.apply(&changes);
-        let members = if shape.formed { shape.nodes } else { 1 };
-        let registered = (1..members).map(|number| Change::Register(self.announcement(number, 1)));
-        if members > ONE_BY_ONE_MAX {
-            let mut changes = vec![Change::SetAutoRebalance { enabled: false }];
-            changes.extend(registered);
-            changes.push(Change::Operate { operations: vec![AdminOperation::Rebalance], basis: None });
-            changes.push(Change::SetAutoRebalance { enabled: true });
-            state.apply(&changes);
-        } else {
-            registered.for_each(|change| drop(state.apply(&[change])));
-        }
-        loop {
-            let due = settling(&state);
-            if due.is_empty() {
-                break;
-            }
-            state.apply(&due);
-        }
-        let nodes = self.nodes.iter().take(members).map(|node| node.id);
-        self.log.found(nodes.collect(), state);
     }
 
     /// Restarts all nodes with the newest peer protocol.
@@ -409,7 +377,7 @@ impl World {
                     return false;
                 }
             };
-        engine.hold_merges(true);
+        engine.await_kept_states();
         let damage = DamageFound::of(&recovery);
         if let Some(DamageFound { message, .. }) = &damage {
             self.note(&format!("the store of node {number} is damaged: {message}"));
@@ -430,7 +398,7 @@ impl World {
             cluster_id: self.cluster_id,
             coordinator_hint: self.log.leader().filter(|leader| *leader != node.id),
             heard_addrs: HashMap::new(),
-            settings: self.settings.clone(),
+            settings: self.settings_of(number),
             peer_addrs: own.peer_addrs,
             client_addr: own.client_addr,
             peers: Peers::new(self.network.attach(node.id, machine.clone())),
@@ -555,7 +523,9 @@ impl World {
         if power_loss {
             node.clocks.reboot(&mut self.rng);
         }
-        node.disk = if power_loss { node.disk.crashed(seed) } else { node.disk.killed() };
+        // The checks of most kinds allow no loss, so the last sync was just in time.
+        let loses_unsynced = power_loss && !settings::has(Choice::WeakSync);
+        node.disk = if loses_unsynced { node.disk.crashed(seed) } else { node.disk.killed() };
         let notice = Duration::from_millis(if power_loss { 5_000 } else { 5 });
         self.network.detach(node.id, notice);
         node.log.leave(node.id);
@@ -632,7 +602,7 @@ impl World {
             peer_addrs: vec![format!("/sim/{place}")],
             client_addr: format!("node-{place}:7900"),
             zone: self.settings.zone.clone(),
-            weight: self.settings.weight,
+            weight: self.settings_of(number).weight,
             weight_given: self.settings.is_explicit("weight"),
             build: BUILD.to_owned(),
             protocol: if self.settings.protocol_max == 0 {
@@ -641,10 +611,7 @@ impl World {
                 self.settings.protocol_max
             },
             protocol_min: *versions.start(),
-            store: match self.settings.sync {
-                SyncPolicy::Always => StoreCondition::Whole,
-                _ => StoreCondition::Unsynced,
-            },
+            store: StoreCondition::Whole,
         }
     }
 
@@ -663,27 +630,4 @@ impl World {
         options.log_thread = false;
         options
     }
-}
-
-/// Returns the next changes that nodes would propose until the copies of an empty cluster are on the nodes of
-/// the ring.
-fn settling(state: &ClusterState) -> Vec<Change> {
-    let mut changes = Vec::new();
-    for (partition, entry) in state.partitions() {
-        let primary = PrimaryRef { partition, term: entry.term, incarnation: 1 };
-        let syncing = entry.replicas.iter().filter(|replica| replica.role == ReplicaRole::Syncing);
-        changes.extend(syncing.map(|replica| Change::CaughtUp {
-            primary,
-            replica: ReplicaRef { node: replica.node, incarnation: 1, syncing_since: replica.syncing_since },
-            source_digest: 0,
-            target_digest: 0,
-            sent_keys: 0,
-            sent_bytes: 0,
-            collected: 0,
-        }));
-        if state.hand_over_due(partition) {
-            changes.push(Change::HandOver(primary));
-        }
-    }
-    changes
 }

@@ -279,6 +279,16 @@ fn no_short_sequence_loses_a_write_except_under_the_rules_of_protocol_4() {
 }
 
 #[test]
+fn no_short_sequence_hides_a_wrong_recovery() {
+    let of_compactions = ["CompactsUnconfirmed", "NewTermConfirmsStrays"];
+    let planted = of_compactions.map(|bug| format!("--former-bug {bug} --unmended"));
+    for bug in planted.iter().map(String::as_str).chain(["--plant IgnoreStrays"]) {
+        let (clean, output) = simulate(&Vec::from_iter(format!("--search --cluster 6 {bug}").split(' ')));
+        assert!(!clean && output.contains("FAILED after"), "{bug}: {output}");
+    }
+}
+
+#[test]
 fn nothing_is_lost_in_a_database_that_is_kept_together() {
     TOGETHER.iter().for_each(|(faults, seeds)| must_be_clean(&format!("{faults} --together"), *seeds));
 }

@@ -28,7 +28,7 @@ const CIRCLE_FILES_MAX: usize = 3;
 const PASSED_ON_MAX: usize = 8;
 /// For each folder of the node, the others that it may import, beside `FOUNDATION`. `exceptions.txt` counts
 /// the folders that one imports at present beyond its row.
-const MAY_IMPORT: [(&str, &[&str]); 25] = [
+const MAY_IMPORT: [(&str, &[&str]); 26] = [
     ("documents", &[]),
     ("databases", &["documents"]),
     ("tracking", &["databases"]),
@@ -39,6 +39,7 @@ const MAY_IMPORT: [(&str, &[&str]); 25] = [
     ("topology", &["cluster", "durable", "identity", "reserve", "supervise"]),
     ("first_release", &["cluster", "documents"]),
     ("partition", &["cluster"]),
+    ("recovery", &["cluster", "partition"]),
     (
         "data",
         &[
@@ -46,6 +47,7 @@ const MAY_IMPORT: [(&str, &[&str]); 25] = [
             "databases",
             "documents",
             "partition",
+            "recovery",
             "cluster",
             "exchange",
             "net",
@@ -139,7 +141,7 @@ const MAY_IMPORT: [(&str, &[&str]); 25] = [
 ];
 /// Files at the root of the node that every folder but the pure ones may import.
 const FOUNDATION: [&str; 4] = ["id", "clock", "host", "mutation"];
-const PURE: [&str; 2] = ["cluster", "partition"];
+const PURE: [&str; 3] = ["cluster", "partition", "recovery"];
 /// Folders and files that may import all others.
 const ASSEMBLY: [&str; 4] = ["runtime", "program", "lib", "fuzz"];
 

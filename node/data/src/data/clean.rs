@@ -48,16 +48,16 @@ impl Maintenance {
             {
                 self.shared.engine.mark_clean(partition, u64::MAX);
             }
-            let Some(copies) = whole_copies(&state, partition)
-                .filter(|_| !awaits_copies && !self.shared.damage.is_in(partition))
-            else {
-                continue;
-            };
+            let copies = whole_copies(&state, partition)
+                .filter(|_| !awaits_copies && !self.shared.damage.is_in(partition));
             self.cells.with_role(partition, |role| {
-                if let Role::Primary(primary) = role {
+                let Role::Primary(primary) = role else { return };
+                if let Some(copies) = copies {
                     let keeps = keeps && stats(partition).tombstones <= share;
                     let limit = if keeps { retention.aged(partition) } else { u64::MAX };
                     primary.mark_clean(copies, self.cells.appends(partition).transferred, limit);
+                } else if state.uses_protocol_5() {
+                    primary.confirm_to_followers();
                 }
             });
         }

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 
 use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::expire::Expiry;
-use super::merge_hold::MergeHold;
 use super::retention::Retention;
 use super::shared::Shared;
 use super::sweeper::Sweeper;
@@ -33,7 +32,6 @@ pub(super) struct Maintenance {
     pub(super) retention: Mutex<Retention>,
     expiry: Arc<Expiry>,
     sweeper: Arc<Sweeper>,
-    merge_hold: Mutex<MergeHold>,
 }
 
 impl Maintenance {
@@ -47,7 +45,6 @@ impl Maintenance {
             retention: Mutex::default(),
             expiry: Expiry::new(cells),
             sweeper: Sweeper::new(cells),
-            merge_hold: Mutex::default(),
         }
     }
 
@@ -59,7 +56,6 @@ impl Maintenance {
         if self.shared.lease.is_held() {
             self.shared.redundancy.note_lease(self.shared.host.wall_ms());
         }
-        self.merge_hold.lock().update(&self.shared);
         self.check_pending_writes();
         self.expiry.start_if_due();
         self.cells.expire_lines();

@@ -36,7 +36,6 @@ mod listen;
 mod listeners;
 mod look_back;
 mod maintenance;
-mod merge_hold;
 mod message;
 mod moment;
 mod monitor;

@@ -49,6 +49,7 @@ impl Cells {
                     self.send(partition, primary, (to, place), writes, timer.clone());
                 }
                 PrimaryAction::Publish(appended) => {
+                    self.shared.redundancy.confirm(partition, primary.confirmed());
                     self.shared.report_change(partition, &appended);
                     let awaited = self.awaited_keys(partition, &appended);
                     self.publish(partition, appended);

@@ -40,5 +40,17 @@ caskade_engine::planted_bugs! {
         InSyncBeforeSync,
         /// R17: a merge applies the writes of votes, whatever their outcome.
         MergeAppliesVotes,
+        /// R31: a compaction drops the record that an unconfirmed write has replaced.
+        CompactsUnconfirmed,
+        /// R31: the frames of a new primary count as a confirmation of the strays.
+        NewTermConfirmsStrays,
+        /// R30: a new primary publishes writes that build on a tail which only it has.
+        PublishesBeforeTail,
+        /// R5: after a power failure, a weak store fetches the keys that it has deleted and forgotten.
+        FetchRevivesKeys,
+        /// R7: with `min_replicas_to_write`, a transaction in flight at a failover ends as unknown.
+        DoubtOutlastsFailover,
+        /// R17: a merge skips the votes of a copy if the primary has written its journal since the loss.
+        NewJournalHidesVotes,
     }
 }

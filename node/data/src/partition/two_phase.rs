@@ -162,6 +162,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             TwoPhase::Apply => Ok(self.finish_committed(now, partition, id, true)),
             TwoPhase::Finish { committed: false } => Ok(self.unlock(partition, id)),
             TwoPhase::Poll => Ok(self.poll(partition, id)),
+            TwoPhase::CheckCopies if self.confirms_earlier_writes() => {
+                Ok(Decided::after_pending(Outcome::Changed(true)))
+            }
+            TwoPhase::CheckCopies => Ok(Decided::of(Outcome::Changed(false), Vec::new())),
             TwoPhase::Resolve { .. } if matches!(self.locks.stage(id), Some(Stage::Deciding { .. })) => {
                 self.note_reader();
                 Ok(Decided::of(Outcome::Absent, Vec::new()))
@@ -368,7 +372,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             let records = self.locks.write(partition, Records::new(), Urgency::Now);
             self.order_decided(records, now.now_ms, self.next_time_ms(now), None);
         }
-        let (published, paused_ms) = (self.published(), self.locks.paused_ms);
+        let published = self.published();
+        let paused_ms = self.locks.paused_ms;
         let is_due = |held: &&mut Held| {
             let holds = match held.stage {
                 Stage::Committed { last, .. } | Stage::Deciding { last, .. } => last <= published,

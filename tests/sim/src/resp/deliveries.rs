@@ -20,6 +20,7 @@ use super::reply::{Reply, Words, eval, lines};
 use super::stage::{Stage, demand};
 use super::wire::{PAUSE, Wire, any, dawdle};
 use crate::faults::Fault;
+use crate::settings::{self, Choice};
 use crate::world::World;
 
 /// Time for which the writers begin new requests after a fault.
@@ -48,7 +49,10 @@ pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng)
     if seed.is_multiple_of(4) {
         outage(&stage, rng, OUTAGES_S[(seed / 4 % 2) as usize]).await?;
     } else {
-        count_records(&stage).await?;
+        // In a history each write has a time, and so a receipt, of its own.
+        if !settings::has(Choice::History) {
+            count_records(&stage).await?;
+        }
         let victim = any(rng, &stage.nodes[1..]);
         let faults = [Fault::Kill(victim), Fault::Pause(victim), Fault::PlannedStop(victim)];
         write_through(&stage, rng, victim, &faults[(seed % 4 - 1) as usize]).await?;

@@ -10,6 +10,7 @@ mod lone_writes;
 mod recoveries;
 mod replication;
 mod requests;
+mod restores;
 mod standby;
 
 use caskade_node::cluster::bugs::ClusterBug;
@@ -56,6 +57,9 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::HistoryAwaitsClients => history::new_node_receives_copies_before_it_serves_clients,
     DataBug::BaseForgetsPast => history::base_dies_at_its_promotion,
     DataBug::StraysShareVersion => replication::base_takes_the_strays_of_several_keys_back,
+    DataBug::CompactsUnconfirmed => replication::base_compacts_the_pages_that_a_stray_has_replaced,
+    DataBug::NewTermConfirmsStrays => replication::base_compacts_the_pages_that_a_stray_has_replaced,
+    DataBug::PublishesBeforeTail => replication::write_overtakes_the_tail,
     Mutation::HeadBeforePages => replication::append_fails_before_the_copy_of_its_key,
     DataBug::AbandonedLockStays => requests::transaction_gives_up_behind_a_lock,
     DataBug::ListsWithoutState => requests::new_node_lists_another_database,
@@ -64,11 +68,15 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::ConfirmsLoneWrite => lone_writes::follower_dies_before_scripts,
     DataBug::UpkeepWritesAlone => lone_writes::upkeep_is_due_while_the_follower_is_away,
     DataBug::ReadersAwaitFollower => lone_writes::follower_dies_amid_transactions,
+    DataBug::DoubtOutlastsFailover => lone_writes::decider_dies_before_its_answer,
     DataBug::InSyncBeforeSync => recoveries::new_copy_loses_power_while_its_source_is_away,
     MemberBug::WeakStoreIsSuspect => recoveries::weak_disk_is_lost_while_a_node_is_away,
     DataBug::MergeAppliesVotes => recoveries::refused_vote_meets_a_give_up,
+    DataBug::FetchRevivesKeys => restores::primary_loses_power_beside_a_restored_copy,
+    DataBug::NewJournalHidesVotes => restores::restored_primary_commits_before_the_votes_return,
     ClusterBug::FormerPrimaryStays => recoveries::leaving_node_dies_before_its_hand_overs,
     MemberBug::CopyTakesPlace => recoveries::copy_starts_while_its_original_is_down,
+    MemberBug::CopyJudgesItself => recoveries::copy_becomes_the_coordinator,
     TransferBug::FinishPastHeldWriters => standby::move_holds_the_writers_during_finish,
     TransferBug::PushesIdleTombstones => standby::database_moves_and_returns_between_two_pulls,
     TransferBug::NewPasswordAtRetry => standby::answer_to_the_creation_of_the_user_is_lost,

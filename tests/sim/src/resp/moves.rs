@@ -16,6 +16,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::neighbours;
 use super::reply::{Reply, lines};
 use super::stage::{Stage, demand};
 use super::tools::succeed;
@@ -240,7 +241,9 @@ impl Scene {
             })?;
         }
         let sizes = site.insist(rng, &lines("INFO keyspace")).await?.texts().concat();
-        demand(sizes.matches(":keys=").count() == 3, || format!("a spare database has keys: {sizes}"))
+        demand(neighbours::other_databases(&sizes).count() == 3, || {
+            format!("a spare database has keys: {sizes}")
+        })
     }
 }
 

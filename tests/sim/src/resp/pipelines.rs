@@ -159,7 +159,8 @@ impl Pipelines {
         let write = trickle(&mut wire, &commands, pause).inspect(|_| is_done.store(true, Ordering::SeqCst));
         let (replies, ()) = join(write, watch).await;
         let may_lack_room = replies.len() < commands.len() && self.site.world.lock().full_us.is_some();
-        if may_lack_room || replies.iter().any(|reply| reply.code() == Some("MISCONF")) {
+        if may_lack_room || replies.iter().any(|reply| matches!(reply.code(), Some("MISCONF" | "NOREPLICAS")))
+        {
             self.holed.lock().insert(chain);
         } else if replies.get(commands.len() - 1).is_some_and(|last| last.code().is_none()) {
             let seen = self.connect(rng).await.exchange(&reads_of(chain)).await;

@@ -98,7 +98,9 @@ impl Reply {
     pub(super) fn is_refusal(&self) -> bool {
         match (self, self.code()) {
             (Self::Error(text), Some("ERR")) => text.contains("nothing was"),
-            (_, code) => matches!(code, Some("TRYAGAIN" | "MISCONF" | "DAMAGED" | "EXECABORT")),
+            (_, code) => {
+                matches!(code, Some("TRYAGAIN" | "MISCONF" | "DAMAGED" | "EXECABORT" | "NOREPLICAS"))
+            }
         }
     }
 

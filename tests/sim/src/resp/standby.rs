@@ -20,6 +20,7 @@ use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
+use super::neighbours;
 use super::reply::{Reply, lines};
 use super::stage::demand;
 use super::tools::succeed;
@@ -168,6 +169,7 @@ impl Scene {
             else => Ok(Exit::No),
         };
         self.source.stop();
+        neighbours::stop(&self.source.world).await;
         demand(early == Ok(Exit::No), || format!("beside a writer, --finish ends with {early:?}"))
     }
 
@@ -194,9 +196,8 @@ impl Scene {
             format!("the target has no moment: {found:?}")
         })?;
         let sizes = self.target.insist(rng, &lines("INFO keyspace")).await?.texts().concat();
-        let is_foreign =
-            |line: &str| line.contains(":keys=") && !line.starts_with("db0:") && !line.starts_with("db1:");
-        demand(!sizes.lines().any(is_foreign), || format!("the target has a spare database: {sizes}"))?;
+        let has_spare = neighbours::other_databases(&sizes).any(|name| !matches!(name, "db0" | "db1"));
+        demand(!has_spare, || format!("the target has a spare database: {sizes}"))?;
         let wanted = self.source.insist(rng, &read).await?;
         demand(accepts_loss || found == wanted, || {
             format!("the target has {found:?}, and the source {wanted:?}")

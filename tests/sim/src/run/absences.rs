@@ -16,6 +16,7 @@ use caskade_engine::SyncPolicy;
 use caskade_engine::slots::partition_of;
 use caskade_node::api::backlog::Job;
 use caskade_node::config::Settings;
+use caskade_node::id::NodeId;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -23,10 +24,11 @@ use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep};
 
 use self::keys::Keys;
-use super::{FORM_MAX, Failed, HEAL_MAX, Report, WEAK_SYNC, apply_faults, look, wait_equal, wait_healed};
+use super::{FORM_MAX, Failed, HEAL_MAX, Report, apply_faults, look, wait_equal, wait_healed};
 use crate::faults::{Attack, Fault, Profile};
 use crate::invariants::{self, Watch};
 use crate::schedule::{Schedule, draw};
+use crate::settings::{self, Choice};
 use crate::world::{Process, Shape, World};
 
 /// Keys that are written before the absence.
@@ -66,12 +68,13 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     let nodes = if outlasts_votes { rng.random_range(6..=7) } else { rng.random_range(3..=7) };
     let is_weak = !outlasts_votes && rng.random_ratio(1, 4);
     let shape = Shape {
-        nodes,
+        // An absence needs a node that can stand in.
+        nodes: nodes + usize::from(settings::has(Choice::Witness)),
         replicas: if nodes > 3 && rng.random_ratio(1, 3) { 3 } else { 2 },
         formed: true,
         rebuild_delay_ms: if rng.random() { 100 } else { 1_500 },
         sync_pause: if is_weak { Shape::WEAK_SYNC_PAUSE } else { Shape::SYNC_PAUSE },
-        sync: if is_weak { WEAK_SYNC } else { SyncPolicy::Always },
+        sync: if is_weak { Shape::WEAK_SYNC } else { SyncPolicy::Always },
         takeovers: false,
         is_old: false,
     };
@@ -82,7 +85,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     let is_balanced = outlasts_votes || rng.random();
     let zone =
         |number: usize| ["a", "b", "c", "d"][if is_balanced { number % 3 } else { rng.random_range(0..4) }];
-    let mut zones: Vec<&str> = (0..nodes).map(zone).collect();
+    let mut zones: Vec<&str> = (0..shape.nodes).map(zone).collect();
     zones.shuffle(&mut rng);
     let keys = Keys::new(rng.random());
     let mut watched = invariants::watched();
@@ -178,13 +181,11 @@ impl Absences {
         let others = (0..self.shape.nodes).filter(|node| !lost.contains(node));
         let others: BTreeSet<_> = others.map(|node| world.nodes[node].id).collect();
         let voters = world.log.voters();
-        others.len() >= usize::from(self.shape.replicas)
+        let state = world.log.state();
+        let holds_data = |node: &&NodeId| state.member(**node).is_some_and(|it| state.weight_of(it) > 0);
+        others.iter().filter(holds_data).count() >= usize::from(self.shape.replicas)
             && 2 * voters.intersection(&others).count() > voters.len()
-            && world
-                .log
-                .state()
-                .partitions()
-                .all(|(_, it)| it.in_sync().any(|copy| others.contains(&copy.node)))
+            && state.partitions().all(|(_, it)| it.in_sync().any(|copy| others.contains(&copy.node)))
     }
 
     /// Draws the way in which a node is lost. With weak sync, a power loss could cost acknowledged writes.

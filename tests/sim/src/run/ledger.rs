@@ -127,6 +127,9 @@ impl Ledger {
     /// partitions.
     pub(super) async fn give_up_at_once(&self) -> Option<String> {
         self.world.lock().heal();
+        self.world.lock().restart_failed();
+        sleep(Duration::from_millis(1)).await;
+        self.world.lock().merge_all();
         let began = Instant::now();
         let mut given_up = None;
         while given_up.is_none()
@@ -210,15 +213,10 @@ impl World {
         self.nodes[number].is_lost = true;
     }
 
-    /// Has all running nodes drop the tombstones that they may.
+    /// Has all running nodes drop the tombstones and the replaced records that they may.
     pub(super) fn merge_all(&self) {
         for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
-            let engine = &process.engine;
-            drop(
-                process
-                    .machine
-                    .step(|| if engine.holds_merges() { engine.run_once() } else { engine.merge() }),
-            );
+            drop(process.machine.step(|| process.engine.merge()));
         }
     }
 

@@ -5,7 +5,6 @@
 //! writes in flight may make a give-up necessary. Without one, all replies must also be those of one server.
 
 mod scenes;
-mod settings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_engine::SyncPolicy;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::partition_of;
+use caskade_node::config::Settings;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -22,7 +23,6 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use self::scenes::Scene;
-use self::settings::DrawnSettings;
 use super::ledger::{Ledger, key};
 use super::pairs::Pairs;
 use super::{FORM_MAX, Failed, Report, apply_faults, read_all, wait_healed};
@@ -31,6 +31,8 @@ use crate::collections::Collections;
 use crate::faults::{Fault, Profile};
 use crate::invariants::{self, Watch};
 use crate::resp::hashes::Hashes;
+use crate::resp::neighbours;
+use crate::settings::{self, Choice};
 use crate::world::{Shape, World};
 
 /// Events of one seed.
@@ -67,50 +69,45 @@ struct LostDisk {
     /// If present, it replaces the random events, and must need no operator. With hashes, one intervenes all
     /// the same.
     scene: Option<Scene>,
-    settings: DrawnSettings,
 }
 
 /// Runs one seed.
 pub(super) async fn simulate(seed: u64, rng: StdRng) -> Result<Report, Failed> {
-    run(seed, rng, None, DrawnSettings::of(seed)).await
+    run(seed, rng, None).await
 }
 
 /// Runs one seed of [`Profile::Reassembly`].
 pub(super) async fn simulate_scene(seed: u64, rng: StdRng) -> Result<Report, Failed> {
     let scene = Scene::ALL[seed as usize % Scene::ALL.len()];
-    run(if scene == Scene::Flush { 1 } else { seed / 4 % 2 * 2 }, rng, Some(scene), DrawnSettings::default())
-        .await
+    run(if scene == Scene::Flush { 1 } else { seed / 4 % 2 * 2 }, rng, Some(scene)).await
 }
 
 /// Runs one seed of [`Profile::GiveUp`].
 pub(super) async fn simulate_give_up(seed: u64, rng: StdRng) -> Result<Report, Failed> {
     let scenes = [Scene::StraysOfBase, Scene::StraysOfStandIn, Scene::CatchingUp];
-    run(4, rng, scenes.get(seed as usize % 4).copied(), DrawnSettings::default()).await
+    run(4, rng, scenes.get(seed as usize % 4).copied()).await
 }
 
 /// `clients` selects the writes in flight: none if it is odd, pairs for 2 modulo 4, hashes for 4 modulo 8,
 /// and collections for a multiple of 8.
-async fn run(
-    clients: u64,
-    mut rng: StdRng,
-    scene: Option<Scene>,
-    settings: DrawnSettings,
-) -> Result<Report, Failed> {
+async fn run(clients: u64, mut rng: StdRng, scene: Option<Scene>) -> Result<Report, Failed> {
     let nodes = if scene.is_some() { 3 } else { [3, 3, 3, 4, 5][rng.random_range(0..5)] };
     let shape = Shape {
         nodes,
         replicas: if nodes > 3 && rng.random_ratio(1, 4) { 3 } else { 2 },
         formed: true,
         rebuild_delay_ms: [1_500, 8_000, 300_000][if scene.is_some() { 2 } else { rng.random_range(0..3) }],
-        sync_pause: if settings.syncs_late { Shape::WEAK_SYNC_PAUSE } else { Shape::SYNC_PAUSE },
-        sync: settings.sync(),
+        sync_pause: Shape::SYNC_PAUSE,
+        sync: SyncPolicy::Always,
         takeovers: false,
         is_old: false,
     };
     // With a history, a flush drops no partition.
     let has_history = rng.random_ratio(1, 8) && scene != Some(Scene::Flush);
-    let world = World::with_settings(World::draw_seed(&mut rng, has_history), &shape, settings.of_nodes());
-    world.note(&format!("{settings:?}"));
+    let mut of_nodes = Settings::default();
+    // Beside a witness, a write may otherwise have only the disk that is lost.
+    of_nodes.min_replicas_to_write = u32::from(settings::has(Choice::Witness));
+    let world = World::with_settings(World::draw_seed(&mut rng, has_history), &shape, of_nodes);
     let ledger = Arc::new(Ledger::new(world));
 
     let world = Arc::clone(&ledger.world);
@@ -129,7 +126,6 @@ async fn run(
         stores: BTreeMap::new(),
         is_busy: clients.is_multiple_of(2),
         scene,
-        settings,
     };
     run.phases(clients.is_multiple_of(8)).await.map_err(|why| Failed { why, trace: trace.lines() })
 }
@@ -137,10 +133,6 @@ async fn run(
 impl LostDisk {
     async fn phases(&mut self, has_collections: bool) -> Result<Report, String> {
         wait_healed(&self.world, &mut self.watched, FORM_MAX).await?;
-        if self.settings.has_witness {
-            apply_faults(&self.world, &mut self.watched, &[(0, Fault::Weight(2, 0))], 500).await?;
-            wait_healed(&self.world, &mut self.watched, FORM_MAX).await?;
-        }
         self.ledger.write_all(0, 0..CHANGING_KEYS, Some("first")).await;
         if let Some(hashes) = &self.unique.hashes {
             hashes.fill(&mut self.rng).await;
@@ -191,8 +183,9 @@ impl LostDisk {
         if let Some(hashes) = &self.unique.hashes {
             hashes.check(&mut self.rng).await.map_err(|why| format!("{why}; given up: {given_up:?}"))?;
         }
+        let has_writes_in_flight = self.is_busy || neighbours::are_chosen();
         match given_up {
-            Some(_) if self.is_busy && self.scene.is_none() || is_hasty => return Ok(report),
+            Some(_) if has_writes_in_flight && self.scene.is_none() || is_hasty => return Ok(report),
             Some(waited) => {
                 return Err(format!("the running nodes had every write, and needed an operator: {waited}"));
             }
@@ -262,8 +255,7 @@ impl LostDisk {
             _ if world.nodes[node].process.is_none() => Fault::Restart(node),
             0..3 => return vec![(0, Fault::PlannedStop(node)), (1_000, Fault::Kill(node))],
             3..5 => Fault::Kill(node),
-            5..8 if self.settings.syncs_late => Fault::Kill(node),
-            5..8 => Fault::PowerLoss(node),
+            5..8 => sudden_end(node),
             8 if world.nodes.len() < 5 => Fault::Join,
             9 if may_shrink => Fault::Leave(node),
             9 => Fault::Weight(node, self.rng.random_range(20..300)),
@@ -330,6 +322,11 @@ impl Unique {
             self.acknowledged.lock().push(key(number));
         }
     }
+}
+
+/// Returns the hardest end of a node after which a lost disk needs no operator.
+fn sudden_end(node: usize) -> Fault {
+    if settings::has(Choice::WeakSync) { Fault::Kill(node) } else { Fault::PowerLoss(node) }
 }
 
 async fn write_unique(ledger: Arc<Ledger>, unique: Arc<Unique>, first: u32, seed: u64) {

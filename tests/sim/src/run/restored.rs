@@ -197,13 +197,13 @@ impl World {
     }
 
     /// Returns a node's directory at this moment.
-    pub(super) fn copy_directory(&self, number: usize) -> Directory {
+    pub(crate) fn copy_directory(&self, number: usize) -> Directory {
         self.note(&format!("the directory of node {number} is copied"));
         (self.nodes[number].disk.killed(), self.nodes[number].incarnation.load(Ordering::SeqCst))
     }
 
     /// Replaces the directory of a node that does not run.
-    pub(super) fn restore_directory(&mut self, number: usize, (disk, incarnation): Directory) {
+    pub(crate) fn restore_directory(&mut self, number: usize, (disk, incarnation): Directory) {
         self.note(&format!("the directory of node {number} is replaced by its copy"));
         let node = &mut self.nodes[number];
         node.disk = disk;

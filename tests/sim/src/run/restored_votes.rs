@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::restored::{CHANGE_MS, Directory, MARKS_MS, pass};
 use super::{FORM_MAX, Failed, HEAL_MAX, Report, wait_equal, wait_healed};
 use crate::resp::restored_votes::Writer;
+use crate::settings::{self, Choice};
 use crate::world::{Shape, World};
 
 const SYNC: Duration = Duration::from_millis(40);
@@ -161,7 +162,8 @@ impl Scene {
         let death_ms = self.rng.random_range(15..45);
         let die = async {
             sleep(Duration::from_millis(death_ms)).await;
-            self.world.lock().crash(self.late, true);
+            // With a weak sync, a power failure may have taken a vote, so the abort is an alarm.
+            self.world.lock().crash(self.late, !settings::has(Choice::WeakSync));
         };
         let (reply, ()) = join(self.writer.commit(self.late, &transaction), die).await;
         self.heal().await?;

@@ -31,6 +31,8 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
         let seed = World::draw_seed(&mut rng, false);
         Arc::new(Mutex::new(World::named(ClusterId::from_bytes([name; 16]), seed, &shape, settings)))
     });
+    // A standby takes no other writes.
+    worlds[1].lock().are_neighbours_stopped = true;
     pace::set(Pace::Fast);
     let phases = async {
         for world in &worlds {

@@ -1,7 +1,10 @@
 //! One state of the search: the real committed state, and machines whose disks are sets of writes.
 //!
 //! Each write has a key of its own, so no later one hides its loss. The nodes follow each state at once.
-//! Writes in flight, collections and transactions are left to the profile `lost-disk`.
+//! [`with_records`] adds overwrites, deletions and writes in flight. Collections and transactions are left to
+//! the profile `lost-disk`.
+
+mod with_records;
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -9,10 +12,13 @@ use caskade_node::cluster::operations::AdminOperation;
 use caskade_node::cluster::started::Started;
 use caskade_node::cluster::state::{
     Announcement, Cause, Change, ClusterState, Loss, PartitionState, PrimaryRef, Replica, ReplicaRef,
-    ReplicaRole, StoreCondition, Tail, Verdict,
+    ReplicaRole, StoreCondition, Verdict,
 };
 use caskade_node::id::{ClusterId, Epoch, Incarnation, NodeId, Partition};
 use caskade_node::topology::{choose_voters, may_vote};
+
+use super::records::{KeyChange, RecordModel};
+use super::stores::ModelStore;
 
 /// The only partition.
 pub(super) const PARTITION: Partition = 0;
@@ -32,6 +38,8 @@ pub struct Layout {
     pub losses: usize,
     /// Whether a further node may join.
     pub grows: bool,
+    /// Whether keys are also overwritten and deleted, and primaries crash with a write in flight.
+    pub has_records: bool,
     /// Events of the longest sequences.
     pub depth: usize,
 }
@@ -39,7 +47,11 @@ pub struct Layout {
 /// One step of a sequence, mostly with the number of a machine.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
-    Write,
+    Write(KeyChange),
+    /// The primary crashes, and its last write has reached the disks of the machines with these bits.
+    CrashAmidWrite {
+        reached: u8,
+    },
     Stop(usize),
     /// A client writes after the node has declared itself down, and before it has ended.
     StopUnderWrites(usize),
@@ -96,6 +108,7 @@ pub(super) struct Model {
     /// Whether a primary may lack writes for a time: after a give-up, or a start from an older directory.
     pub(super) may_lack: bool,
     pub(super) may_need_operator: bool,
+    pub(super) records: Option<RecordModel>,
 }
 
 pub(super) fn id(number: usize) -> NodeId {
@@ -120,6 +133,7 @@ impl Model {
             exposed: 0,
             may_lack: false,
             may_need_operator: false,
+            records: None,
         };
         layout.weights.iter().enumerate().for_each(|(place, weight)| model.add_machine(place, *weight));
         let cluster_id = ClusterId::from_bytes([1; 16]);
@@ -133,6 +147,15 @@ impl Model {
         model.machines[0].disk.writes = 1;
         model.finish_work();
         model.machines.iter_mut().for_each(|machine| machine.first_disk = machine.disk);
+        if layout.has_records
+            && let Some(group) = model.write_group()
+        {
+            model.records.insert(RecordModel::new(layout.weights.len())).write(
+                &group,
+                KeyChange::SetBoth,
+                None,
+            );
+        }
         model
     }
 
@@ -149,7 +172,12 @@ impl Model {
 
     /// Returns the events that are possible now.
     pub(super) fn events(&self) -> Vec<Event> {
-        let mut events = vec![Event::Write, Event::RebuildDelayEnds, Event::Reassemble, Event::GiveUp];
+        let mut events = vec![
+            Event::Write(KeyChange::SetFirst),
+            Event::RebuildDelayEnds,
+            Event::Reassemble,
+            Event::GiveUp,
+        ];
         let staying = self.state.members.values().filter(|member| self.state.share_of(member) > 0).count();
         events.extend(
             (self.layout.grows && self.machines.iter().all(|it| it.weight != JOINING_WEIGHT))
@@ -176,6 +204,9 @@ impl Model {
             }
         }
         events.retain(|event| self.may_act(*event));
+        if self.records.is_some() {
+            self.fit_events_to_records(&mut events);
+        }
         events
     }
 
@@ -184,7 +215,7 @@ impl Model {
         let role =
             |at: usize| self.follower(at).and(self.entry().replica(id(at))).map(|replica| replica.role);
         match event {
-            Event::Write => self.primary().is_some(),
+            Event::Write(_) => self.primary().is_some(),
             Event::StopUnderWrites(_) | Event::Stop(_) | Event::Leave(_) => self.has_majority(),
             Event::RebuildDelayEnds => {
                 self.has_majority() && self.state.members.keys().any(|node| !self.state.is_up(*node))
@@ -201,7 +232,8 @@ impl Model {
     /// Plays an event and its immediate consequences, and checks the disks.
     pub(super) fn play(&mut self, event: Event) -> Result<(), String> {
         match event {
-            Event::Write => self.write()?,
+            Event::Write(change) => self.write(change)?,
+            Event::CrashAmidWrite { reached } => self.crash_amid_write(reached),
             Event::Stop(at) | Event::StopUnderWrites(at) => {
                 self.commit(&[Change::Drain { node: id(at), incarnation: self.machines[at].incarnation }]);
                 self.act_as_primary();
@@ -211,7 +243,7 @@ impl Model {
                 }]);
                 if matches!(event, Event::StopUnderWrites(_)) {
                     self.act_as_primary();
-                    self.write()?;
+                    self.write(KeyChange::SetFirst)?;
                 }
                 self.machines[at].runs = false;
             }
@@ -242,6 +274,7 @@ impl Model {
                 machine.went_back = !machine.is_lost;
                 machine.disk = if machine.is_lost { Disk::default() } else { machine.first_disk };
                 self.may_need_operator |= self.lost.len() > 1;
+                self.erase_records(at);
             }
             Event::ReturnEmpty(at) => self.add_machine(self.machines[at].place, self.machines[at].weight),
         }
@@ -283,13 +316,30 @@ impl Model {
             return Err(format!("the copies do not reach their places: {}", self.entry()));
         }
         self.check_served(self.exposed)?;
+        self.check_records()?;
+        if let Some((records, (at, _))) = self.records.as_ref().zip(self.primary())
+            && self.exposed == 0
+        {
+            records.check_acknowledged(at)?;
+        }
         if has_waited {
             return Err(format!("the running nodes have every write, and need an operator: {waiting}"));
         }
         Ok(())
     }
 
+    fn check_records(&self) -> Result<(), String> {
+        self.records.as_ref().and_then(|records| records.fault.clone()).map_or(Ok(()), Err)
+    }
+
+    fn erase_records(&mut self, at: usize) {
+        if let Some(records) = &mut self.records {
+            records.stores[at] = ModelStore::default();
+        }
+    }
+
     fn check(&self) -> Result<(), String> {
+        self.check_records()?;
         for write in (0..self.writes).filter(|write| self.exposed >> write & 1 == 0) {
             let disks =
                 self.machines.iter().map(|machine| machine.disk.writes).chain(self.lost.iter().copied());
@@ -310,7 +360,7 @@ impl Model {
         Ok(())
     }
 
-    fn write(&mut self) -> Result<(), String> {
+    fn write(&mut self, change: KeyChange) -> Result<(), String> {
         let Some((at, primary)) = self.primary() else { return Ok(()) };
         let followers = Vec::from_iter(self.entry().followers().map(|replica| number(replica.node)));
         if !followers.iter().all(|follower| self.acts(*follower))
@@ -332,6 +382,9 @@ impl Model {
             self.may_need_operator = true;
         }
         followers.into_iter().chain([at]).for_each(|at| self.machines[at].disk.writes |= write);
+        if let Some((group, records)) = self.write_group().zip(self.records.as_mut()) {
+            records.write(&group, change, None);
+        }
         Ok(())
     }
 
@@ -358,6 +411,9 @@ impl Model {
             let new = merged & !self.machines[number(source)].disk.writes;
             takers.into_iter().for_each(|taker| self.machines[taker].disk.writes |= new);
         }
+        if !self.copy_records(&copy) {
+            return;
+        }
         self.machines[at].disk.writes = self.machines[number(source)].disk.writes;
         self.commit(&[Change::CaughtUp {
             primary,
@@ -383,6 +439,7 @@ impl Model {
         let at = number(copies.base);
         if let Some(base) =
             self.replica(at).filter(|_| copies.sources.iter().all(|source| self.acts(number(*source))))
+            && self.reassemble_records(&copies)
         {
             for source in copies.sources {
                 self.machines[at].disk.writes |= self.machines[number(source)].disk.writes;
@@ -457,7 +514,9 @@ impl Model {
                 self.register(at);
             }
         }
+        self.compact();
         self.act_as_primary();
+        self.compact();
         if self.voters.len() != self.state.members.len()
             || !self.state.placement.leaving.is_empty()
             || !self.state.removed.is_empty()
@@ -498,16 +557,14 @@ impl Model {
 
     /// Commits the start of a term, and a hand-over that is due.
     fn act_as_primary(&mut self) {
-        let Some((_, primary)) = self.primary() else { return };
+        let Some((at, primary)) = self.primary() else { return };
         if !self.entry().settled
             && self.state.absences().of(PARTITION).is_some_and(|absence| absence.awaits_start(self.entry()))
         {
-            self.commit(&[Change::BeginTerm {
-                primary,
-                tail: Tail { after: 0, highest: 0, digest: 0 },
-                holder: None,
-            }]);
+            let tail = self.prepare_term(at);
+            self.commit(&[Change::BeginTerm { primary, tail, holder: None }]);
         }
+        self.serve_records();
         if self.state.hand_over_due(PARTITION) {
             self.commit(&[Change::HandOver(primary)]);
         }
@@ -521,14 +578,17 @@ impl Model {
         }
         for at in 0..self.machines.len() {
             let held = self.machines[at].disk;
-            self.machines[at].disk = match self.entry().replica(id(at)) {
-                _ if self.state.removed_in(id(at)).is_some() => Disk::default(),
-                _ if !self.acts(at) => held,
-                None => Disk::default(),
-                Some(replica) if replica.assigned == held.assigned || replica.is_outdated() => held,
-                Some(&Replica { role: ReplicaRole::InSync, assigned, .. }) => Disk { assigned, ..held },
-                Some(&Replica { assigned, .. }) => Disk { assigned, writes: 0 },
+            let (assigned, is_erased) = match self.entry().replica(id(at)) {
+                _ if self.state.removed_in(id(at)).is_some() => (0, true),
+                _ if !self.acts(at) => continue,
+                None => (0, true),
+                Some(replica) if replica.assigned == held.assigned || replica.is_outdated() => continue,
+                Some(&Replica { role, assigned, .. }) => (assigned, role != ReplicaRole::InSync),
             };
+            self.machines[at].disk = Disk { assigned, writes: if is_erased { 0 } else { held.writes } };
+            if is_erased {
+                self.erase_records(at);
+            }
         }
         true
     }

@@ -59,6 +59,7 @@ impl Model {
         let all = BTreeSet::from_iter((0..self.writes).map(holders));
         let is_weakest = |one: &&u32| !all.iter().any(|other| other != *one && other & **one == *other);
         all.iter().filter(is_weakest).for_each(|holders| holders.hash(&mut hasher));
+        self.records.iter().for_each(|records| records.hash_shape(&self.starts(), &mut hasher));
         hasher.finish()
     }
 }

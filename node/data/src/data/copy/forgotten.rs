@@ -11,35 +11,17 @@ use crate::data::message::{BulkAction, BulkAnswer};
 use crate::data::shared::Shared;
 use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
-use crate::partition::{Origin, SEQUENCE_MAX, version};
-
-/// The versions up to which the absence of a record from an unmerged copy means a deletion.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Forgotten {
-    /// For records that a merge has taken from the copy's side.
-    pub(super) own: u64,
-    /// For the primary's other records.
-    pub(super) shared: u64,
-}
-
-impl Forgotten {
-    /// Returns whether a copy that lacks a live record of the primary has deleted it.
-    pub(super) fn deletes(self, here: u64, origin: Option<Origin>) -> bool {
-        match origin.unwrap_or(Origin::Own(here)) {
-            Origin::Own(version) => (1..=self.shared).contains(&version),
-            Origin::Merged(version) => version <= self.own,
-        }
-    }
-}
+use crate::partition::{SEQUENCE_MAX, version};
+use crate::recovery::TombstoneHorizon;
 
 impl Transfers {
     /// Asks an unmerged copy for the versions up to which it has dropped tombstones.
-    pub(super) async fn forgotten(&self, transfer: Transfer) -> Result<Forgotten, CopyError> {
+    pub(super) async fn forgotten(&self, transfer: Transfer) -> Result<TombstoneHorizon, CopyError> {
         if !self.shared.state().uses_protocol_5() || planted(Mutation::OlderBaseDecides) {
-            return Ok(Forgotten::default());
+            return Ok(TombstoneHorizon::default());
         }
         match self.bulk(transfer, BulkAction::Forgotten).await? {
-            BulkAnswer::Forgotten { own, shared } => Ok(Forgotten { own, shared }),
+            BulkAnswer::Forgotten { own, shared } => Ok(TombstoneHorizon { own, shared }),
             other => Err(unexpected(&other)),
         }
     }
@@ -48,11 +30,11 @@ impl Transfers {
 impl Shared {
     /// Answers [`BulkAction::Forgotten`].
     pub(in crate::data) fn forgotten(&self, partition: Partition) -> BulkAnswer {
-        let Forgotten { own, shared } = self.bounds_of_deletions(partition).unwrap_or_default();
+        let TombstoneHorizon { own, shared } = self.bounds_of_deletions(partition).unwrap_or_default();
         BulkAnswer::Forgotten { own, shared }
     }
 
-    fn bounds_of_deletions(&self, partition: Partition) -> Option<Forgotten> {
+    fn bounds_of_deletions(&self, partition: Partition) -> Option<TombstoneHorizon> {
         let view = self.view.load_full();
         let entry = view.state.partition(partition).filter(|_| !self.damage.is_in(partition))?;
         let collected = self.engine.collected(partition);
@@ -62,7 +44,7 @@ impl Shared {
             // With weak sync, the store may have lost a part of what its source had sent.
             let is_synced = self.engine.sync_policy() == SyncPolicy::Always;
             let own = collected.max(if is_synced { entry.collected } else { 0 });
-            return Some(Forgotten { own, shared: own });
+            return Some(TombstoneHorizon { own, shared: own });
         }
         let (copy, common) = self.standing.as_ref()?.continuation(&view.state, self.node, partition)?;
         // The standing lacks the failover behind a newer record. After a fork, the other side may have had
@@ -73,7 +55,7 @@ impl Shared {
             return None;
         }
         let own = copy.collected.max(collected).max(version(copy.emptied, 0));
-        Some(Forgotten {
+        Some(TombstoneHorizon {
             own,
             shared: own.min(version(common, SEQUENCE_MAX)).min(copy.continued_from(common)),
         })

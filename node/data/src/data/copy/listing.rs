@@ -10,12 +10,24 @@ use caskade_engine::replicated::InventoryEntry;
 
 use super::transfer::{CopyError, Transfer, Transfers, unexpected};
 use crate::data::message::{BulkAction, BulkAnswer};
+use crate::recovery::{KeyPosition, ListedRecord, RecordVersion};
 
 /// The records of both copies in one stretch of positions, ascending.
 pub(crate) struct Stretch {
     pub(crate) mine: Vec<InventoryEntry>,
     /// Position, version, and whether the record is a tombstone.
     pub(crate) theirs: Vec<(u64, u64, bool)>,
+}
+
+impl Stretch {
+    /// Returns this node's records, and those of the replica.
+    pub(crate) fn listed(&self) -> [Vec<ListedRecord>; 2] {
+        let theirs = self.theirs.iter().map(|&(position, version, _)| ListedRecord {
+            position: KeyPosition(position),
+            version: RecordVersion(version),
+        });
+        [self.mine.iter().map(ListedRecord::from).collect(), theirs.collect()]
+    }
 }
 
 /// Progress of a walk over the records of both copies.

@@ -34,7 +34,6 @@ mod settle;
 mod transfer;
 
 pub(crate) use copier::Copier;
-pub(crate) use listing::{Stretch, scattered};
+pub(crate) use listing::scattered;
 pub(crate) use reconciler::Reconciler;
-pub(crate) use restage::head_of;
 pub(crate) use transfer::{CopyError, Sent, Transfer, Transfers};

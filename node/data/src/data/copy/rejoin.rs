@@ -31,12 +31,11 @@ use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::{is_internal, is_origin, is_part_of_collection};
 use parking_lot::Mutex;
 
-use super::forgotten::Forgotten;
 use super::journals::OwnJournal;
 use super::listing::{Stretch, scattered};
 use super::open_pops::OpenPops;
 use super::origins::Origins;
-use super::restage::{Staged, has_same_content, head_of, records_for};
+use super::restage::{Staged, records_for};
 use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers};
 use crate::cluster::events::Severity;
 use crate::cluster::state::{ClusterState, OlderGeneration};
@@ -49,9 +48,10 @@ use crate::data::tasks::{TaskBoard, Work};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    Doubt, Origin, PrimaryEvent, SEQUENCE_MAX, is_journal, is_slot, journal_key, keys_of_paged_shares,
-    keys_of_shares, keys_of_staged_shares, locked_keys, record, united, version, without_writes,
+    Doubt, Origin, PrimaryEvent, is_journal, is_slot, journal_key, keys_of_paged_shares, keys_of_shares,
+    keys_of_staged_shares, locked_keys, record, united, version, without_writes,
 };
+use crate::recovery::{LocalKey, MergeRule, MergeVerdict, RecordVersion, TombstoneHorizon, head_of};
 
 /// Upper bound of the keys in conflict that the event names.
 const NAMED_MAX: usize = 10;
@@ -81,14 +81,14 @@ struct Rejoined {
 
 impl Rejoined {
     /// Counts the verdict on a record of this node, and logs a key whose change is not taken.
-    fn count(&mut self, node: NodeId, verdict: Verdict, key: &[u8], has_value: bool) {
+    fn count(&mut self, node: NodeId, verdict: MergeVerdict, key: &[u8], has_value: bool) {
         match (verdict, has_value) {
-            (Verdict::Leave, _) => {}
+            (MergeVerdict::Leave, _) => {}
             // Operators count the keys of clients, not journals and receipts.
             _ if is_internal(key) => {}
-            (Verdict::Write, true) => self.written += 1,
-            (Verdict::Write, false) => self.deleted += 1,
-            (Verdict::Incomplete, _) => {
+            (MergeVerdict::Write, true) => self.written += 1,
+            (MergeVerdict::Write, false) => self.deleted += 1,
+            (MergeVerdict::Incomplete, _) => {
                 self.incomplete += 1;
                 if self.incomplete <= LOGGED_MAX {
                     let key = shown(key).escape_ascii().to_string();
@@ -96,7 +96,7 @@ impl Rejoined {
                         changed; the key keeps the value of the present generation");
                 }
             }
-            (Verdict::Conflict, _) => {
+            (MergeVerdict::Conflict, _) => {
                 self.conflicts += 1;
                 let key = shown(key).escape_ascii().to_string();
                 if self.conflicts <= LOGGED_MAX {
@@ -111,75 +111,10 @@ impl Rejoined {
     }
 }
 
-/// Decision on a record of an older generation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    /// Order the record again.
-    Write,
-    /// Ignore the record: it is superseded, or present already.
-    Leave,
-    /// Ignore the record and report the key: both sides changed it.
-    Conflict,
-    /// Ignore the record and report the key: it is a head, and neither side has one of its pages.
-    Incomplete,
-}
-
-/// Returns the positions of the replica's records to examine. Both lists ascend by position.
-fn unseen(mine: &[InventoryEntry], theirs: &[(u64, u64, bool)], unmerged: &OlderGeneration) -> Vec<u64> {
-    let here = |position: u64| {
-        let from = mine.partition_point(|entry| entry.position < position);
-        mine.iter().skip(from).take_while(move |entry| entry.position == position).map(|entry| entry.version)
-    };
-    let of_interest = |&&(position, theirs, _): &&(u64, u64, bool)| {
-        theirs < version(unmerged.first_term, 0)
-            && match unmerged.seen {
-                Some(seen) => theirs > seen && here(position).all(|mine| mine != theirs),
-                // A newer record here was written later, or is indistinguishable from such a record.
-                None => here(position).all(|mine| mine < theirs),
-            }
-    };
-    let mut positions: Vec<u64> = theirs.iter().filter(of_interest).map(|entry| entry.0).collect();
-    positions.dedup();
-    positions
-}
-
-/// Returns whether a record is of the older generation, and may be unknown to the base.
-fn is_unseen(theirs: &Record, unmerged: &OlderGeneration) -> bool {
-    theirs.version < version(unmerged.first_term, 0) && unmerged.seen.is_none_or(|seen| theirs.version > seen)
-}
-
-/// Decides by the primary's newest record of the key, pending or published, including tombstones.
-fn verdict(current: Option<&Record>, theirs: &Record, unmerged: &OlderGeneration) -> Verdict {
-    let began = version(unmerged.first_term, 0);
-    match current {
-        _ if !is_unseen(theirs, unmerged) => Verdict::Leave,
-        Some(mine) if mine.version >= began => {
-            let same = has_same_content(mine, theirs);
-            if same || unmerged.seen.is_none() { Verdict::Leave } else { Verdict::Conflict }
-        }
-        Some(mine) if mine.version >= theirs.version => Verdict::Leave,
-        None if theirs.value.is_none() => Verdict::Leave,
-        _ => Verdict::Write,
-    }
-}
-
-/// Corrects the verdict on a record from another branch of the topology log; `common` is the last term of
-/// both branches. Versions of two branches have no order, so a write of this branch always stays.
-fn across_branches(verdict: Verdict, current: Option<&Record>, common: Option<Term>) -> Verdict {
-    let is_changed = current.is_some_and(|mine| is_of_this_branch(mine, common));
-    if verdict == Verdict::Write && is_changed { Verdict::Conflict } else { verdict }
-}
-
-fn is_of_this_branch(mine: &Record, common: Option<Term>) -> bool {
-    common.is_some_and(|term| mine.version > version(term, SEQUENCE_MAX))
-}
-
 /// The merge of one copy.
 struct Merge {
     transfer: Transfer,
-    unmerged: OlderGeneration,
-    /// The last term of both branches, if the copy is of another one.
-    common: Option<Term>,
+    rule: MergeRule,
     /// The keys of the shares that were open here when the copy was lost. A newer record of such a key shows
     /// that its transaction has ended, so the share must not overwrite it.
     open: BTreeSet<Bytes>,
@@ -249,6 +184,7 @@ impl Rejoiner {
         let (of_journal, mut has_journal) = (position_of(&journal_key(partition)), false);
         let forgotten = self.transfers.forgotten(transfer).await?;
         let common = self.shared.state().common_term(node, partition);
+        let rule = MergeRule { unmerged: *unmerged, common };
         let first_own = common.map_or(unmerged.first_term, |it| unmerged.first_term.min(it + 1));
         let inherited = self.inherited_writes(transfer, first_own);
         let outlived = inherited.iter().filter(|(_, origin)| forgotten.deletes(0, Some(**origin)));
@@ -262,7 +198,8 @@ impl Rejoiner {
             deleted.extend(self.compare_origins(partition, &mut mine, &theirs, forgotten).await?);
             has_journal |=
                 theirs.iter().any(|&(position, _, is_tombstone)| position == of_journal && !is_tombstone);
-            positions.extend(unseen(&mine, &theirs, unmerged));
+            let [mine, theirs] = Stretch { mine, theirs }.listed();
+            positions.extend(rule.unseen(&mine, &theirs).iter().map(|position| position.0));
         }
         positions.retain(|position| *position != of_journal || !has_journal);
         // The journal comes first, because its votes supersede the records of their keys.
@@ -273,8 +210,7 @@ impl Rejoiner {
         let forgotten_here = self.shared.forgotten_before(partition, unmerged);
         let mut merge = Merge {
             transfer,
-            unmerged: *unmerged,
-            common,
+            rule,
             open: self.keys_of_older_shares(transfer),
             inherited,
             forgotten_here,
@@ -306,7 +242,7 @@ impl Rejoiner {
         partition: Partition,
         mine: &mut [InventoryEntry],
         theirs: &[(u64, u64, bool)],
-        forgotten: Forgotten,
+        forgotten: TombstoneHorizon,
     ) -> Result<Vec<u64>, CopyError> {
         let origins = self.origins.of_all(partition, mine).await?;
         let mut deleted = Vec::new();
@@ -327,7 +263,7 @@ impl Rejoiner {
         merge: &Merge,
         positions: &[u64],
         voted: &BTreeSet<Bytes>,
-        forgotten: Forgotten,
+        forgotten: TombstoneHorizon,
     ) -> Result<(), CopyError> {
         let partition = merge.transfer.partition;
         for positions in positions.chunks(POSITIONS_PER_ASK) {
@@ -342,16 +278,16 @@ impl Rejoiner {
             for key in keys {
                 let delete = |primary: &mut PrimaryState| {
                     let Some(mine) = self.transfers.newest_record(primary, &key)? else {
-                        return Ok(Verdict::Leave);
+                        return Ok(MergeVerdict::Leave);
                     };
                     if !forgotten
                         .deletes(mine.version, self.origins.of(primary, partition, &key, mine.version)?)
                     {
-                        return Ok(Verdict::Leave);
+                        return Ok(MergeVerdict::Leave);
                     }
                     let tombstone = Record { version: forgotten.own, ..record(key.clone(), Effect::Remove) };
                     self.order(merge, primary, vec![tombstone.clone()], &tombstone)?;
-                    Ok(Verdict::Write)
+                    Ok(MergeVerdict::Write)
                 };
                 let verdict = self.transfers.when_room(merge.transfer, KEY_RECORDS, delete).await?;
                 self.note_merged(merge, verdict, &key, false);
@@ -386,41 +322,21 @@ impl Rejoiner {
         merge: &Merge,
         primary: &mut PrimaryState,
         theirs: &Record,
-    ) -> Result<Verdict, CopyError> {
+    ) -> Result<MergeVerdict, CopyError> {
         let partition = merge.transfer.partition;
-        let mut current = self.transfers.newest_record(primary, &theirs.key)?;
-        let here = current.as_ref().map_or(0, |record| record.version);
-        match self.origins.of(primary, partition, &theirs.key, here)? {
-            Some(Origin::Merged(origin)) => {
-                let is_newer = origin < theirs.version && is_unseen(theirs, &merge.unmerged);
-                return Ok(if is_newer { Verdict::Write } else { Verdict::Leave });
-            }
-            Some(Origin::Own(version)) => {
-                current = current.filter(|_| version > 0).map(|it| Record { version, ..it })
-            }
-            None => {}
+        let newest = self.transfers.newest_record(primary, &theirs.key)?;
+        let here = newest.as_ref().map_or(0, |record| record.version);
+        let local = LocalKey {
+            newest,
+            origin: self.origins.of(primary, partition, &theirs.key, here)?,
+            open_write: merge.inherited.get(&theirs.key).copied(),
+            deleted_up_to: merge.forgotten_here.max(self.origins.forgotten(primary, partition)?),
+        };
+        let verdict = merge.rule.judge(&local, theirs);
+        if verdict == MergeVerdict::Leave && local.needs_origin_of(theirs) {
+            self.order(merge, primary, Vec::new(), theirs)?;
         }
-        if current.is_none()
-            && theirs.version <= merge.forgotten_here.max(self.origins.forgotten(primary, partition)?)
-        {
-            return Ok(Verdict::Leave);
-        }
-        if current.is_none() && theirs.value.is_none() {
-            // An open share would create the key.
-            if merge.inherited.get(&theirs.key).is_some_and(|origin| origin.version() < theirs.version)
-                && is_unseen(theirs, &merge.unmerged)
-            {
-                return Ok(Verdict::Write);
-            }
-            if here == 0 {
-                self.order(merge, primary, Vec::new(), theirs)?;
-            }
-        }
-        Ok(across_branches(
-            verdict(current.as_ref(), theirs, &merge.unmerged),
-            current.as_ref(),
-            merge.common,
-        ))
+        Ok(verdict)
     }
 
     /// Returns the keys of this node's open shares whose transactions began before the last loss.
@@ -538,7 +454,7 @@ impl Rejoiner {
         merge: &Merge,
         theirs: &Record,
         voted: &[Record],
-    ) -> Result<Result<Option<Staged>, Verdict>, CopyError> {
+    ) -> Result<Result<Option<Staged>, MergeVerdict>, CopyError> {
         let transfer = merge.transfer;
         self.transfers.warm(std::slice::from_ref(&theirs.key)).await;
         let head = head_of(theirs).filter(|_| !planted(Mutation::MergePages));
@@ -547,11 +463,11 @@ impl Rejoiner {
         };
         let verdict =
             self.transfers.when_room(transfer, 1, |primary| self.decide(merge, primary, theirs)).await?;
-        if verdict != Verdict::Write {
+        if verdict != MergeVerdict::Write {
             return Ok(Err(verdict));
         }
         let staged = self.transfers.restage(transfer, &theirs.key, (head, paging), voted).await?;
-        Ok(staged.map(Some).ok_or(Verdict::Incomplete))
+        Ok(staged.map(Some).ok_or(MergeVerdict::Incomplete))
     }
 
     /// Merges one record. `voted`: the pages in the replica's votes.
@@ -560,7 +476,7 @@ impl Rejoiner {
         merge: &Merge,
         theirs: &Record,
         voted: &[Record],
-    ) -> Result<Verdict, CopyError> {
+    ) -> Result<MergeVerdict, CopyError> {
         let note = |verdict| {
             self.note_merged(merge, verdict, &theirs.key, theirs.value.is_some());
             verdict
@@ -572,7 +488,7 @@ impl Rejoiner {
         // Decided again: a client may have written the key while its pages were copied.
         let write = |primary: &mut PrimaryState| {
             let verdict = self.decide(merge, primary, theirs)?;
-            if verdict != Verdict::Write {
+            if verdict != MergeVerdict::Write {
                 return Ok(verdict);
             }
             staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
@@ -586,7 +502,7 @@ impl Rejoiner {
 
     /// Adds the transactions of the replica's journal to this node's, without the writes of changed keys.
     async fn merge_journal(&self, merge: &Merge, theirs: &Record) -> Result<(), CopyError> {
-        if theirs.value.is_none() || !is_unseen(theirs, &merge.unmerged) {
+        if theirs.value.is_none() || !merge.rule.is_unseen(RecordVersion(theirs.version)) {
             return Ok(());
         }
         let partition = merge.transfer.partition;
@@ -605,9 +521,7 @@ impl Rejoiner {
                 {
                     own.version = origin;
                 }
-                if own.version >= version(merge.unmerged.first_term, 0)
-                    || is_of_this_branch(&own, merge.common)
-                {
+                if merge.rule.is_changed_here(RecordVersion(own.version)) {
                     changed.insert(key);
                 } else if own.version > theirs.version {
                     newer.insert(key);
@@ -627,15 +541,15 @@ impl Rejoiner {
             Ok(conflicts)
         };
         for key in self.transfers.when_room(merge.transfer, 1, write).await? {
-            self.note_merged(merge, Verdict::Conflict, &key, true);
+            self.note_merged(merge, MergeVerdict::Conflict, &key, true);
         }
         Ok(())
     }
 
-    fn note_merged(&self, merge: &Merge, verdict: Verdict, key: &Bytes, has_value: bool) {
+    fn note_merged(&self, merge: &Merge, verdict: MergeVerdict, key: &Bytes, has_value: bool) {
         let mut merging = self.merged.lock();
         let merged = merging.entry(merge.transfer.node).or_default();
-        merged.of_branch |= merge.common.is_some();
+        merged.of_branch |= merge.rule.common.is_some();
         merged.count(merge.transfer.node, verdict, key, has_value);
     }
 

@@ -16,30 +16,15 @@ use super::transfer::{CopyError, POSITIONS_PER_ASK, ROOM_PAUSE, Transfer, Transf
 use crate::data::cells::PrimaryState;
 use crate::data::message::{BulkAction, BulkAnswer};
 use crate::kv::collection::{Anchor, Head, PageWalk, Paging, Stage, Writes, attach, plain};
-use crate::kv::{Effect, NewEntry, is_head};
+use crate::kv::{Effect, NewEntry};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{Phase, SEQUENCE_MAX, record, version};
+use crate::recovery::{has_same_content, head_of};
 
 /// Bytes of pages after which they are written; a single page may be larger.
 const WRITE_BYTES: usize = 256 << 10;
 /// Time for which a write of pages protects them all, milliseconds.
 const STAGE_MS: u64 = 60_000;
-
-/// Returns the head in a record; `None` for a string, a tombstone, or a head of a later layout.
-pub(crate) fn head_of(record: &Record) -> Option<Head> {
-    record.value.as_ref().filter(|_| is_head(record.user_flags)).and_then(Head::decode)
-}
-
-/// Returns whether two records have the same content. The tree id is no part of a collection's content.
-pub(super) fn has_same_content(a: &Record, b: &Record) -> bool {
-    let without_id = |record: &Record| {
-        let mut head = head_of(record)?;
-        head.paging.as_mut()?.id = 0;
-        Some(head)
-    };
-    (a.expiry_ms, a.user_flags) == (b.expiry_ms, b.user_flags)
-        && (a.value == b.value || without_id(a).is_some_and(|head| Some(head) == without_id(b)))
-}
 
 /// Returns the records by which a key gets the state of another copy's record. `id`: the tree id of the
 /// pages here, if it is a head with pages.

@@ -1,35 +1,32 @@
-//! Fetches the records of which other copies have a newer version, and stores them under that version.
+//! Performs a [`RecoveryPlan`]: stores the newer records of other copies under their versions.
 //!
 //! It serves a store that has lost its last writes (R5), a reassembly (R31) and a give-up. No client uses the
 //! partition meanwhile. Invariant: nothing is stored after the term has ended on this node.
 
-use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::position_of;
 use tokio::sync::oneshot;
 
 use super::tail::{Copies, Place, TailOfCollections, tree_id};
+use crate::cluster::absence::TermStart;
 use crate::data::cells::{Cells, Completion, Role};
-use crate::data::copy::{CopyError, Stretch, Transfer, Transfers, scattered};
+use crate::data::copy::{CopyError, Transfer, Transfers, scattered};
 use crate::host::blocking;
 use crate::id::{Partition, Term};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{BATCH_BYTES_MAX, batch_bytes, is_journal, records_bytes};
+use crate::partition::{BATCH_BYTES_MAX, DataBug, batch_bytes, is_journal, records_bytes};
+use crate::recovery::{
+    Evidence, FormerLookup, Inventories, KeyPosition, ListedRecord, NewerRecord, RecordVersion, RecoveryPlan,
+    WaitReason,
+};
 
 /// Positions that one message asks for. Each answer costs this store a sync.
 const POSITIONS_PER_FETCH: usize = 512;
-
-/// The newest record at a position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Found {
-    position: u64,
-    version: Reverse<u64>,
-    /// Index of the copy that has it.
-    source: usize,
-}
 
 /// The records that this node's copy lacks, or has in an older version.
 pub(super) struct Newer<'a> {
@@ -37,8 +34,7 @@ pub(super) struct Newer<'a> {
     partition: Partition,
     term: Term,
     sources: Vec<Transfer>,
-    /// Ascending by position.
-    found: Vec<Found>,
+    plan: RecoveryPlan<'a>,
 }
 
 impl<'a> Newer<'a> {
@@ -48,49 +44,83 @@ impl<'a> Newer<'a> {
         partition: Partition,
         term: Term,
         sources: Vec<Transfer>,
+        starts: &'a [TermStart],
     ) -> Result<Self, CopyError> {
         let transfers = Transfers::new(cells);
-        let mut found = Vec::new();
+        let mut inventories = Inventories::new(starts);
         for (source, transfer) in sources.iter().enumerate() {
             let mut listing = transfers.listing(*transfer);
-            while let Some(Stretch { mine, theirs }) = listing.next().await? {
-                for (position, version, _) in theirs {
-                    let later = mine.iter().skip(mine.partition_point(|entry| entry.position < position));
-                    if later
-                        .take_while(|entry| entry.position == position)
-                        .all(|entry| entry.version < version)
-                    {
-                        found.push(Found { position, version: Reverse(version), source });
-                    }
-                }
+            while let Some(stretch) = listing.next().await? {
+                let [own, theirs] = stretch.listed();
+                inventories.add_source(source, &own, &theirs);
             }
         }
-        found.sort();
-        found.dedup_by_key(|found| found.position);
-        Ok(Self { cells, partition, term, sources, found })
+        let mut next = (!starts.is_empty()).then_some(0);
+        while let Some(from) = next {
+            let entries;
+            (entries, next) = cells.shared.engine.inventory_page(partition, from);
+            inventories.add_own(entries.iter().map(ListedRecord::from));
+            tokio::task::yield_now().await;
+        }
+        Ok(Self { cells, partition, term, sources, plan: inventories.plan() })
     }
 
-    /// Returns the positions and versions of the records.
-    pub(super) fn places(&self) -> impl Iterator<Item = Place> {
-        self.found.iter().map(|found| (found.position, found.version.0))
+    /// Leaves out the keys that this store has deleted and forgotten. After a fork, a source can still have
+    /// them.
+    pub(super) fn leave_deleted(&mut self) {
+        if !DataBug::FetchRevivesKeys.is_planted() {
+            self.plan.leave_deleted(RecordVersion(self.cells.shared.engine.collected(self.partition)));
+        }
     }
 
-    /// Returns the newest records up to a version that each source has at these ascending positions.
-    pub(super) async fn newest_up_to(&self, up_to: u64, positions: &[u64]) -> Result<Vec<Record>, CopyError> {
+    /// Returns whether no source has a newer record.
+    pub(super) fn is_empty(&self) -> bool {
+        self.plan.newer().is_empty()
+    }
+
+    /// Returns the records that replace the strays, by key, or the reason why the evidence does not suffice.
+    pub(super) async fn reversals(
+        &self,
+        evidence: Evidence,
+    ) -> Result<Result<BTreeMap<Bytes, Record>, WaitReason>, CopyError> {
+        let mut reversal = match self.plan.reversal(evidence) {
+            Ok(reversal) => reversal,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        while let Some(lookup) = reversal.next_lookup() {
+            if let Err(reason) = reversal.answer(self.look_up(lookup, evidence).await?) {
+                return Ok(Err(reason));
+            }
+        }
+        Ok(Ok(reversal.into_records()))
+    }
+
+    async fn look_up(
+        &self,
+        lookup: FormerLookup,
+        evidence: Evidence,
+    ) -> Result<Option<Vec<Record>>, CopyError> {
+        let partition = self.partition;
+        let up_to = lookup.up_to.0;
+        let positions = BTreeSet::from_iter(lookup.positions.iter().map(|position| position.0));
+        let engine = self.cells.shared.engine.clone();
+        let readers = &self.cells.shared.readers;
+        if evidence == Evidence::DigestOfBase {
+            return Ok(readers
+                .run(move || engine.records_at(partition, up_to, lookup.digest, &positions))
+                .await?);
+        }
+        let listed = Vec::from_iter(positions.iter().copied());
         let mut records = Vec::new();
         for source in &self.sources {
-            records.extend(Transfers::new(self.cells).newest_up_to(*source, up_to, positions).await?);
+            records.extend(Transfers::new(self.cells).newest_up_to(*source, up_to, &listed).await?);
         }
-        Ok(records)
+        records.extend(readers.run(move || engine.newest_up_to(partition, up_to, &positions)).await?);
+        Ok(Some(records))
     }
 
-    /// Returns whether one of the records has this position.
-    pub(super) fn replaces(&self, position: u64) -> bool {
-        self.at(position).is_some()
-    }
-
-    fn at(&self, position: u64) -> Option<Found> {
-        self.found.binary_search_by_key(&position, |found| found.position).ok().map(|at| self.found[at])
+    fn at(&self, position: u64) -> Option<NewerRecord> {
+        self.plan.newer_at(KeyPosition(position))
     }
 
     /// Stores the records from sources that may have gaps: a collection only with all its pages. Returns
@@ -101,7 +131,7 @@ impl<'a> Newer<'a> {
     ) -> Result<usize, CopyError> {
         let holds_back =
             |record: &Record| collections.holds_back(record, (position_of(&record.key), record.version));
-        let taken = self.take(&self.found, holds_back).await?;
+        let taken = self.take(self.plan.newer(), holds_back).await?;
         Ok(taken + collections.take(self, self.partition).await?)
     }
 
@@ -116,8 +146,8 @@ impl<'a> Newer<'a> {
             }
             is_last
         };
-        self.take(&self.found, holds_back).await?;
-        last.sort_unstable();
+        self.take(self.plan.newer(), holds_back).await?;
+        last.sort_unstable_by_key(|it| it.record.position);
         self.take(&last, |record| planted(Mutation::ReassembleWithoutJournal) && is_journal(&record.key))
             .await
             .map(drop)
@@ -140,14 +170,15 @@ impl<'a> Newer<'a> {
 
     async fn take(
         &self,
-        found: &[Found],
+        found: &[NewerRecord],
         mut holds_back: impl FnMut(&Record) -> bool,
     ) -> Result<usize, CopyError> {
         let transfers = Transfers::new(self.cells);
         let mut taken = 0;
         for (source, transfer) in self.sources.iter().enumerate() {
-            let positions =
-                Vec::from_iter(scattered(found).filter(|it| it.source == source).map(|it| it.position));
+            let positions = Vec::from_iter(
+                scattered(found).filter(|it| it.source == source).map(|it| it.record.position.0),
+            );
             let mut left = &positions[..];
             while !left.is_empty() {
                 let (mut records, done) =

@@ -20,6 +20,7 @@ use crate::data::shared::{Shared, View};
 use crate::id::{Incarnation, NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{Assignment, LocalCopy};
+use crate::recovery::{RecordVersion, kept_states};
 
 /// Upper bound of the partitions that one node hands over at once.
 const HAND_OVERS_MAX: usize = 64;
@@ -132,6 +133,7 @@ impl Roles {
             }
         }
         self.shared.view.replace(View { state: state.clone(), absences, takes_part, primaries });
+        self.keep_states_for_recoveries();
         self.cells.is_sole.store(takes_part.is_some() && self.is_sole_in(&state), Ordering::SeqCst);
         self.cut_off_the_dead(&former.state, &state);
         self.shared.disks.forget_removed(&state);
@@ -139,6 +141,17 @@ impl Roles {
         self.copier.schedule_copies();
         self.schedule_hand_overs(&changed);
         self.schedule_reassemblies();
+    }
+
+    /// Lets merges keep the records that a recovery may need, by the present view (rule R31).
+    fn keep_states_for_recoveries(&self) {
+        let view = self.shared.view.load_full();
+        let confirmed = self.shared.redundancy.confirmed_reader();
+        let node = self.shared.node;
+        self.shared.engine.keep_states(move |partition| {
+            let confirmed = RecordVersion(confirmed(partition));
+            kept_states(&view.state, &view.absences, node, partition, confirmed)
+        });
     }
 
     /// Closes the connections to nodes that were declared down, so that calls to them fail at once and not

@@ -9,7 +9,6 @@ mod follow;
 mod hand_over;
 mod reassembly;
 mod recovery;
-mod strays;
 mod tail;
 mod term_start;
 

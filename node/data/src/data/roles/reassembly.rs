@@ -1,7 +1,7 @@
 //! Makes this node's copy complete while its primary is down, and proposes it as the next one (rule R31).
 //!
 //! The committed state proves that the base and its sources lack no published write. The base must also take
-//! its [strays](super::strays) back. If it cannot, the partition waits for its primary, or for an operator.
+//! its [strays](crate::recovery) back. If it cannot, the partition waits for its primary, or for an operator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use crate::cluster::reassembly::Reassembly;
 use crate::cluster::state::{Change, ReplicaRef};
 use crate::data::copy::{CopyError, Transfer};
 use crate::id::{Partition, Term};
+use crate::recovery::{Evidence, WaitReason, check_unshared_tails};
 
 /// Pauses before the second attempt, and the longest one. A source may not have followed the state yet.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -37,7 +38,7 @@ struct Due {
 enum Attempt {
     Complete,
     /// The records do not fit the starts of the terms.
-    Unproven,
+    Unproven(WaitReason),
     /// Nothing was fetched, because that would end the partition's history.
     Costly,
 }
@@ -92,9 +93,10 @@ impl Roles {
                         |error| tracing::debug!(partition, %error, "cannot reassemble yet; retrying"),
                     )
                     .ok();
-                if last == Some(Attempt::Unproven) {
+                if let Some(Attempt::Unproven(reason)) = last {
                     tracing::warn!(
                         partition,
+                        %reason,
                         "the running copies differ from the primary that is down in writes that were in \
                          flight at a crash; start that node, or see `caskctl partition give-up all`"
                     );
@@ -120,17 +122,20 @@ impl Roles {
             return Err(CopyError::Void);
         }
         let digest = self.shared.engine.partition_stats(partition).digest;
-        *has_tails |= due.copies.unshared.iter().all(|tail| tail.digest == digest);
-        if !*has_tails {
-            return Ok(Attempt::Unproven);
+        if !*has_tails && let Err(reason) = check_unshared_tails(&due.copies, digest) {
+            return Ok(Attempt::Unproven(reason));
         }
+        *has_tails = true;
         let state = self.shared.state();
         let sources =
             due.copies.sources.iter().map(|node| Transfer::beside(&state, partition, due.term, *node));
-        let newer = Newer::list(&self.cells, partition, due.term, sources.collect::<Result<_, _>>()?).await?;
-        let reversals = self.reversals(partition, &due.starts, &newer).await?;
-        let Some(reversals) = reversals else { return Ok(Attempt::Unproven) };
-        let changes = !reversals.is_empty() || newer.places().next().is_some();
+        let sources = sources.collect::<Result<_, _>>()?;
+        let newer = Newer::list(&self.cells, partition, due.term, sources, &due.starts).await?;
+        let reversals = match newer.reversals(Evidence::DigestOfBase).await? {
+            Ok(reversals) => Vec::from_iter(reversals.into_values()),
+            Err(reason) => return Ok(Attempt::Unproven(reason)),
+        };
+        let changes = !reversals.is_empty() || !newer.is_empty();
         if is_patient && self.look_back.ends_at_promotion(partition, changes) {
             return Ok(Attempt::Costly);
         }

@@ -115,9 +115,8 @@ impl Roles {
 
     async fn take_tail(&self, partition: Partition, term: Term, node: NodeId) -> Result<usize, CopyError> {
         let source = self.reconciler.transfers.begin(partition, term, node)?;
-        Newer::list(&self.cells, partition, term, vec![source])
-            .await?
-            .take_whole_keys(TailOfCollections::default())
-            .await
+        let mut newer = Newer::list(&self.cells, partition, term, vec![source], &[]).await?;
+        newer.leave_deleted();
+        newer.take_whole_keys(TailOfCollections::default()).await
     }
 }

@@ -6,7 +6,7 @@
 //! The same holds for the heads in the journal, which prepared transactions are going to write. A journal
 //! is stored after its slots, and no other record replaces a slot that it names.
 //!
-//! After a give-up, this store's own trees may have gaps and [strays](super::strays), too. A head then also
+//! After a give-up, this store's own trees may have gaps and [strays](crate::recovery), too. A head then also
 //! gets the records that strays have replaced, if it is of a later term than these.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +15,13 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::spaces::{Space, TreeId, anchor_key, page_key, space_of, tree_of};
 
-use crate::data::copy::head_of;
 use crate::id::Partition;
 use crate::kv::collection::{Anchor, PageWalk, Scrap};
 use crate::partition::{
     BATCH_BYTES_MAX, batch_bytes, is_journal, is_slot, journal_key, keys_of_paged_shares, names_slot,
     slot_keys, take_paged, with_slots_inline,
 };
+use crate::recovery::head_of;
 
 /// Pages that are read between two pauses for other tasks.
 const PAGES_PER_TURN: u32 = 256;

@@ -22,6 +22,7 @@ use crate::data::copy::{CopyError, Transfer};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{Phase, PrimaryEvent, RecoveryStep};
+use crate::recovery::{Evidence, RecordVersion, tail_of};
 
 /// Time for which the clients wait for the tail to reach a follower. Then it is sent while the primary
 /// serves reads.
@@ -142,14 +143,12 @@ impl Start<'_> {
     fn tail(&self) -> Tail {
         let shared = &self.roles.shared;
         let stats = shared.engine.partition_stats(self.partition);
-        // Other copies may still have the tombstones that this one has dropped.
-        let highest = stats.highest_version.max(shared.horizon(self.partition));
-        let confirmed = shared.redundancy.confirmed(self.partition);
-        Tail {
-            after: if confirmed < stats.highest_version { confirmed } else { highest },
-            highest,
-            digest: stats.digest,
-        }
+        tail_of(
+            RecordVersion(stats.highest_version),
+            RecordVersion(shared.horizon(self.partition)),
+            RecordVersion(shared.redundancy.confirmed(self.partition)),
+            stats.digest,
+        )
     }
 
     /// Takes the newest records of the other running copies, so that no client builds on an older one.
@@ -180,17 +179,13 @@ impl Start<'_> {
             .filter(is_source)
             .map(|it| Transfer::beside(&state, partition, term, it.node));
         let sources = sources.collect::<Result<_, _>>()?;
-        let newer = Newer::list(&roles.cells, partition, term, sources).await?;
         let view = roles.shared.view.load_full();
-        let starts = view
-            .absences
-            .of(partition)
-            .filter(|_| !planted(Mutation::KeepStrayPage))
-            .map_or(&[][..], |it| &it.starts);
-        let reversals = match roles.unproven_reversals(partition, starts, &newer).await {
+        let starts = view.absences.of(partition).map_or(&[][..], |it| &it.starts);
+        let newer = Newer::list(&roles.cells, partition, term, sources, starts).await?;
+        let reversals = match newer.reversals(Evidence::FilesOfAllCopies).await {
             // Most keys need none.
             Err(CopyError::Damaged(_)) => BTreeMap::new(),
-            found => found?,
+            found => found?.unwrap_or_default(),
         };
         newer.take_whole_keys(TailOfCollections::after_give_up(reversals)).await
     }

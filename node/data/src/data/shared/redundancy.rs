@@ -1,5 +1,6 @@
 //! The number of followers that a write must have, and the writes that are known to have reached theirs.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use caskade_engine::slots::all_partitions;
@@ -21,7 +22,7 @@ pub struct Confirmed {
 /// This node's part in keeping each write on several disks (rule R30).
 #[derive(Debug)]
 pub struct Redundancy {
-    versions: Vec<AtomicU64>,
+    versions: Arc<[AtomicU64]>,
     served_ms: AtomicU64,
     /// The setting `min_replicas_to_write` of this node, and of the cluster.
     own_min: AtomicUsize,
@@ -75,6 +76,12 @@ impl Redundancy {
     /// Returns a version that a primary of the partition has published.
     pub(crate) fn confirmed(&self, partition: Partition) -> u64 {
         self.versions[usize::from(partition)].load(Ordering::Relaxed)
+    }
+
+    /// Returns [`Self::confirmed`] as a function that keeps nothing else alive.
+    pub(crate) fn confirmed_reader(&self) -> impl Fn(Partition) -> u64 + use<> {
+        let versions = Arc::clone(&self.versions);
+        move |partition| versions[usize::from(partition)].load(Ordering::Relaxed)
     }
 
     /// Notes such a version. Call it under the partition's lock.

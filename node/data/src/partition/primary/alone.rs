@@ -100,6 +100,20 @@ impl<A, W, D> Primary<A, W, D> {
         if is_unknown { 0 } else { version(self.term, self.published) }
     }
 
+    /// Shows the followers of a partition that is not clean which writes are published, by a mark that covers
+    /// nothing. Until then they keep the records that the last writes have replaced.
+    pub(crate) fn confirm_to_followers(&mut self) {
+        let has_news = std::mem::replace(&mut self.marked, self.published) != self.published;
+        let last = self.last();
+        for follower in self.followers.iter().filter(|follower| !follower.is_broken()) {
+            if has_news || self.published > 0 && !follower.is_clean_up_to(0) {
+                let to = follower.node();
+                let place = follower.place(last);
+                self.actions.push(PrimaryAction::SendMark { to, place, up_to: 0, transfers_from: 0 });
+            }
+        }
+    }
+
     /// Repeats the request to write alone while it is due. Call it in each round of maintenance.
     pub(crate) fn repeat_request_to_write_alone(&mut self) {
         let request = self.request_to_write_alone();
@@ -113,7 +127,9 @@ impl<A, W, D> Primary<A, W, D> {
             && if self.followers.is_empty() {
                 !self.may_publish_alone()
             } else {
-                self.rule.has_unshared_tail && !self.followers.iter().any(|follower| follower.is_in_sync())
+                self.rule.has_unshared_tail
+                    && !self.followers.iter().any(|follower| follower.is_in_sync())
+                    && !DataBug::PublishesBeforeTail.is_planted()
             }
     }
 

@@ -205,6 +205,8 @@ pub(super) async fn copy_removes_files_from_before_its_own_history(
     let cluster = SceneCluster::form(rng, traces, 3, keeping(3600)).await?;
     let (key, [_, heir]) = cluster.key_beside_coordinator();
     let then_ms = cluster.write_past(std::slice::from_ref(&key)).await?;
+    // Until the next mark confirms the last write, a merge keeps the former value in a data file.
+    sleep_ms(3_000).await;
     cluster.plane(heir)?.engine().merge().map_err(|error| error.to_string())?;
     sleep_ms(100).await;
     cluster.begin_history_again(heir)?;

@@ -1,4 +1,6 @@
-//! Scenes about `min_replicas_to_write`, on two data nodes beside a witness.
+//! Scenes about `min_replicas_to_write`, mostly on two data nodes beside a witness.
+
+use std::time::Duration;
 
 use caskade_node::config::Settings;
 use rand::rngs::StdRng;
@@ -133,4 +135,25 @@ pub(super) async fn follower_dies_amid_transactions(rng: &mut StdRng, traces: &T
         format!("a write gets {refused:?}")
     })?;
     cluster.wait_whole().await
+}
+
+pub(super) async fn decider_dies_before_its_answer(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.min_replicas_to_write = 1;
+    settings.max_value_bytes = 64 << 10;
+    let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
+    cluster.world().network.fix_delay(Duration::from_millis(10));
+    let entry = cluster.coordinator();
+    let (key, [decider, follower]) = cluster.key_beside_coordinator();
+    let mut others = (0..).map(|number| format!("other{number}"));
+    let other = others.find(|it| cluster.site.copies_of(it).1 == [entry, follower]).unwrap_or_default();
+    // A large share does not vote, and the one with the most pages decides.
+    let fields = String::from_iter((0..40).map(|number| format!(" f{number} {}", "v".repeat(700))));
+    let mut wire = cluster.send(entry, &format!("MULTI; HSET {key}{fields}; INCR {other}; EXEC"))?;
+    let store = cluster.plane(follower)?.engine().clone();
+    cluster.until("the follower has the decision", || store.is_live(key.as_bytes())).await?;
+    cluster.apply(&[Fault::Kill(decider)]);
+    let reply = wire.replies(4).await.pop();
+    let expected = Reply::List(vec![Reply::Int(40), Reply::Int(1)]);
+    demand(reply == Some(expected), || format!("the transaction gets {reply:?}"))
 }

@@ -10,6 +10,7 @@ use super::cluster::{SceneCluster, Traces, sleep_ms};
 use crate::faults::Fault;
 use crate::resp::reply::Reply;
 use crate::resp::stage::demand;
+use crate::run::start_copy;
 
 const KEYS: usize = 200;
 
@@ -174,6 +175,17 @@ pub(super) async fn copy_starts_while_its_original_is_down(
     // The original may move, because it is not older.
     cluster.apply(&[Fault::Kill(node)]);
     cluster.world().nodes[node].disk = original;
+    cluster.wait_whole().await?;
+    check_all(&cluster, node, "kept").await
+}
+
+pub(super) async fn copy_becomes_the_coordinator(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let node = cluster.coordinator();
+    let copy = cluster.world().nodes[node].disk.killed();
+    set_all(&cluster, node, "kept").await?;
+    sleep_ms(5_000).await;
+    start_copy(&cluster.site.world, node, copy, true).await?;
     cluster.wait_whole().await?;
     check_all(&cluster, node, "kept").await
 }

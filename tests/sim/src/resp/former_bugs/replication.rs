@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use caskade_engine::slots::partition_of;
 use caskade_node::cluster::state::Change;
 use caskade_node::config::Settings;
 use rand::rngs::StdRng;
@@ -44,6 +45,56 @@ pub(super) async fn base_takes_the_strays_of_several_keys_back(
     cluster.wait_whole().await?;
     let found = cluster.ask(base, &format!("MGET {}", keys.join(" "))).await?;
     demand(found.texts() == [value.as_str(); STRAYS], || "a key does not have its former value".to_owned())
+}
+
+/// Creates a hash of several pages, with the fields `f10` to `f69`.
+async fn fill_hash(cluster: &SceneCluster, key: &str) -> Result<(), String> {
+    let fields = String::from_iter((10..70).map(|number| format!(" f{number} {}", "v".repeat(700))));
+    cluster.ask(0, &format!("HSET {key}{fields}")).await.map(drop)
+}
+
+pub(super) async fn base_compacts_the_pages_that_a_stray_has_replaced(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 5, Settings::default()).await?;
+    let (key, [base, partner]) = cluster.key_beside_coordinator();
+    fill_hash(&cluster, &key).await?;
+    sleep_ms(3_000).await;
+    cluster.apply(&[Fault::Block(base, partner)]);
+    let _stray = cluster.send(base, &format!("HDEL {key} f10 f20 f30 f40 f50"))?;
+    sleep_ms(50).await;
+    cluster.kill_blocked([base, partner]);
+    sleep_ms(4_000).await;
+    cluster.ask(partner, &format!("HDEL {key} f69")).await?;
+    cluster.lose_disk(partner);
+    sleep_ms(4_000).await;
+
+    cluster.apply(&[Fault::Restart(base)]);
+    let store = cluster.plane(base)?.engine().clone();
+    let mut rounds = 0..2_000;
+    let is_promoted = || {
+        rounds.next().inspect(|_| drop(store.merge()));
+        cluster.site.copies_of(&key).1[0] == base
+    };
+    cluster.until("the base serves without an operator", is_promoted).await?;
+    let count = cluster.ask(base, &format!("HKEYS {key}")).await?.texts().len();
+    demand(count == 59, || format!("the hash has {count} fields instead of 59"))
+}
+
+pub(super) async fn write_overtakes_the_tail(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let (key, [former, primary]) = cluster.key_beside_coordinator();
+    fill_hash(&cluster, &key).await?;
+    cluster.world().network.delay_bulk(Duration::from_secs(1));
+    cluster.apply(&[Fault::Kill(former)]);
+    cluster.until_primary(primary, &key).await?;
+    cluster.ask(primary, &format!("HDEL {key} f10")).await?;
+    let absences = cluster.world().log.state().absences();
+    let is_recorded = absences.of(partition_of(key.as_bytes())).is_some_and(|absence| {
+        absence.alone_since_s.is_some() || absence.starts.iter().all(|start| start.holders.len() > 1)
+    });
+    demand(is_recorded, || "an acknowledged write builds on pages that have one copy".to_owned())
 }
 
 /// The COPY shares no written key with the XADD whose entry it has read.

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-use super::{EVENTS, LostDisk};
+use super::{EVENTS, LostDisk, sudden_end};
 use crate::faults::Fault;
 use crate::run::apply_faults;
 
@@ -40,8 +40,7 @@ impl LostDisk {
         self.apply(&[(3_000, Fault::Open(base, partner))], 4_000).await?;
         match scene {
             Scene::StraysOfStandIn => {
-                self.amid_writes(&[(0, Fault::HungDisk(partner, true)), (50, Fault::PowerLoss(partner))])
-                    .await?;
+                self.amid_writes(&[(0, Fault::HungDisk(partner, true)), (50, sudden_end(partner))]).await?;
                 self.apply(&[(0, Fault::HungDisk(partner, false)), (10, Fault::Restart(partner))], 8_000)
                     .await?;
             }
@@ -58,7 +57,6 @@ impl LostDisk {
         if scene == Scene::CatchingUp {
             let length_ms = self.rng.random_range(0..1_500);
             self.apply(&[(0, Fault::Restart(base))], length_ms).await?;
-            self.world.lock().merge_all();
         }
         self.amid_writes(&[]).await?;
         self.world.lock().lose_disk(partner);
@@ -84,6 +82,8 @@ impl LostDisk {
     }
 
     async fn apply(&mut self, schedule: &[(u64, Fault)], length_ms: u64) -> Result<(), String> {
-        apply_faults(&self.world, &mut self.watched, schedule, length_ms).await.map(drop)
+        apply_faults(&self.world, &mut self.watched, schedule, length_ms).await?;
+        self.world.lock().merge_all();
+        Ok(())
     }
 }

@@ -11,10 +11,12 @@ use caskade_engine::Record;
 use caskade_engine::spaces::is_internal;
 
 use super::{
-    CopyError, KEY_RECORDS, Merge, NAMED_MAX, OwnJournal, PrimaryState, Rejoiner, Staged, Verdict, is_unseen,
-    records_for, shown,
+    CopyError, KEY_RECORDS, Merge, MergeVerdict, NAMED_MAX, OwnJournal, PrimaryState, RecordVersion,
+    Rejoiner, Staged, records_for, shown,
 };
-use crate::partition::{DataBug, Vote, locked_keys, take_voted, term_of, united, votes_in, without_writes};
+use crate::partition::{
+    DataBug, Vote, locked_keys, take_voted, term_of, united, version, votes_in, without_writes,
+};
 
 /// The number of the keys that got the writes of undecided votes, and the first of them.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +48,7 @@ impl UndecidedKeys {
 /// A write of a vote, with the copy of its pages or the reason why it is not taken.
 struct StagedWrite {
     record: Record,
-    staged: Result<Option<Staged>, Verdict>,
+    staged: Result<Option<Staged>, MergeVerdict>,
 }
 
 /// Returns the pages and other internal records of a share, and its writes of clients' keys.
@@ -61,8 +63,10 @@ impl Rejoiner {
         let state = self.shared.state();
         let given_up = state.given_up().get(usize::from(merge.transfer.partition)).copied();
         !state.uses_protocol_5()
-            || merge.unmerged.seen.is_some()
-            || given_up.is_some_and(|it| it.first_term >= merge.unmerged.first_term || merge.common.is_some())
+            || merge.rule.unmerged.seen.is_some()
+            || given_up.is_some_and(|it| {
+                it.first_term >= merge.rule.unmerged.first_term || merge.rule.common.is_some()
+            })
             || DataBug::MergeAppliesVotes.is_planted()
     }
 
@@ -71,14 +75,17 @@ impl Rejoiner {
     pub(super) async fn has_outlived(&self, merge: &Merge, theirs: &Record) -> Result<bool, CopyError> {
         let continued_from =
             self.shared.state().continued_from(merge.transfer.partition, term_of(theirs.version));
-        if self.is_takeover(merge) || merge.common.is_some() || theirs.version > continued_from {
+        if self.is_takeover(merge) || merge.rule.common.is_some() || theirs.version > continued_from {
             return Ok(false);
         }
+        // A journal that was written since the loss is newer even if it has never had these transactions.
+        let mut descendants = theirs.version..version(merge.rule.unmerged.first_term, 0);
+        if DataBug::NewJournalHidesVotes.is_planted() {
+            descendants.end = u64::MAX;
+        }
         let is_newer = |primary: &mut PrimaryState| {
-            Ok(self
-                .transfers
-                .newest_record(primary, &theirs.key)?
-                .is_some_and(|own| own.version >= theirs.version))
+            let own = self.transfers.newest_record(primary, &theirs.key)?;
+            Ok(own.is_some_and(|own| descendants.contains(&own.version)))
         };
         self.transfers.when_room(merge.transfer, 1, is_newer).await
     }
@@ -94,10 +101,10 @@ impl Rejoiner {
         let mut voted = BTreeSet::new();
         for write in writes {
             let verdict = self.merge_record(merge, &write, &pages).await?;
-            if verdict == Verdict::Write {
+            if verdict == MergeVerdict::Write {
                 self.note_undecided(merge, &write.key);
             }
-            if verdict != Verdict::Incomplete {
+            if verdict != MergeVerdict::Incomplete {
                 voted.insert(write.key);
             }
         }
@@ -125,7 +132,9 @@ impl Rejoiner {
         journal: &mut Record,
     ) -> Result<Vec<Bytes>, CopyError> {
         let mut keys = Vec::new();
-        for vote in votes_in(journal).into_iter().filter(|_| is_unseen(journal, &merge.unmerged)) {
+        for vote in
+            votes_in(journal).into_iter().filter(|_| merge.rule.is_unseen(RecordVersion(journal.version)))
+        {
             let (pages, records) = pages_and_writes(vote.records());
             let mut writes = Vec::new();
             let is_here = |primary: &mut PrimaryState| {
@@ -147,7 +156,7 @@ impl Rejoiner {
                 self.transfers.when_room(merge.transfer, KEY_RECORDS * writes.len().max(1), add).await?;
             for (StagedWrite { record, .. }, verdict) in writes.iter().zip(verdicts) {
                 // A write that stays in the vote is not counted, because the decider has yet to judge it.
-                if verdict == Verdict::Write {
+                if verdict == MergeVerdict::Write {
                     keys.push(record.key.clone());
                 } else {
                     self.note_merged(merge, verdict, &record.key, record.value.is_some());
@@ -165,7 +174,7 @@ impl Rejoiner {
         primary: &mut PrimaryState,
         vote: &Vote,
         writes: &[StagedWrite],
-    ) -> Result<Vec<Verdict>, CopyError> {
+    ) -> Result<Vec<MergeVerdict>, CopyError> {
         let partition = merge.transfer.partition;
         let OwnJournal { whole: mut mine, slots } = self.transfers.own_journal(primary, partition)?;
         let locked =
@@ -176,18 +185,18 @@ impl Rejoiner {
             let verdict = match staged {
                 Err(verdict) => *verdict,
                 Ok(_) if locked.contains(&record.key) && !merge.open.contains(&record.key) => {
-                    Verdict::Conflict
+                    MergeVerdict::Conflict
                 }
                 // The replica's record from before the vote is merged next.
                 Ok(_)
                     if record.value.is_none()
                         && self.transfers.newest_record(primary, &record.key)?.is_none() =>
                 {
-                    Verdict::Write
+                    MergeVerdict::Write
                 }
                 Ok(_) => self.decide(merge, primary, record)?,
             };
-            if let (Verdict::Write, Ok(staged)) = (verdict, staged) {
+            if let (MergeVerdict::Write, Ok(staged)) = (verdict, staged) {
                 staged.iter().try_for_each(|staged| self.transfers.check_stage(primary, staged))?;
                 share.extend(records_for(record, staged.as_ref().map_or(0, |staged| staged.id)));
             }

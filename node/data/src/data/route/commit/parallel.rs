@@ -92,7 +92,7 @@ impl Committer {
         let began = Instant::now();
         let began_ms = self.shared.host.monotonic_ms();
         let mut tickets = self.start_waves((id, terms.keys), votes);
-        let abort = DecisionQuestion { decider, message: TwoPhase::Abort, is_alone: all.len() == 1 };
+        let abort = DecisionQuestion { decider, message: TwoPhase::Abort, partitions: all };
         if let Some((patience, late)) = terms.patience.take().filter(|_| !planted(Mutation::PatientVotes)) {
             let patience = patience + Duration::from_micros(bytes / SLOWEST_BYTES_PER_US);
             *late = late_voters(&mut tickets, all, decider, patience).await;

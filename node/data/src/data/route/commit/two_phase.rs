@@ -25,7 +25,7 @@ use crate::host::Heavy;
 use crate::id::Partition;
 use crate::kv::{Concluded, Effect, Failure, Outcome, Share, TransactionId, TwoPhase};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{check_share, is_early_denial};
+use crate::partition::{DataBug, check_share, is_early_denial};
 
 /// Stands for the version of the first written record while a transaction is evaluated; the others follow. No
 /// record has such a version.
@@ -36,6 +36,8 @@ pub(crate) const UNNUMBERED: u64 = u64::MAX << 32;
 const DECISION_KNOWN_MS: u64 = 50_000;
 /// Pause before a decider is asked again that could not tell yet, as one that has just taken over.
 const EARLY_PAUSE: Duration = Duration::from_millis(50);
+/// Time within which the partitions of a doubted transaction must confirm their copies.
+const COPIES_WAIT: Duration = Duration::from_secs(2);
 
 /// Pause between two renewals of the locks that are kept for long.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
@@ -82,11 +84,11 @@ pub(crate) struct Terms<'a> {
 }
 
 /// The message by which an entry node learns the outcome of a commit whose answer it has missed.
-pub(super) struct DecisionQuestion {
+pub(super) struct DecisionQuestion<'a> {
     pub(super) decider: Partition,
     pub(super) message: TwoPhase,
-    /// Whether the transaction has no other partition.
-    pub(super) is_alone: bool,
+    /// All partitions of the transaction.
+    pub(super) partitions: &'a [Partition],
 }
 
 /// Returns the failure of a transaction whose decider has not answered.
@@ -289,8 +291,8 @@ impl Committer {
         let participants = others().map(|(partition, _)| *partition).collect();
         let began_ms = self.shared.host.monotonic_ms();
         let ticket = self.start_apart(id, decider, TwoPhase::Commit { participants, share }.at(time_ms));
-        let question =
-            DecisionQuestion { decider, message: TwoPhase::Resolve { keys }, is_alone: shares.len() == 1 };
+        let partitions = &SmallVec::<[Partition; 8]>::from_iter(shares.keys().copied());
+        let question = DecisionQuestion { decider, message: TwoPhase::Resolve { keys }, partitions };
         self.await_decision(id, ticket, question, began_ms).await
     }
 
@@ -310,7 +312,8 @@ impl Committer {
         let is_ordered = matches!(ticket, Ticket::Waiting { ordered: true, .. });
         let node = Arc::clone(self);
         let decided = async move {
-            let question = DecisionQuestion { decider, message: TwoPhase::Resolve { keys }, is_alone: true };
+            let question =
+                DecisionQuestion { decider, message: TwoPhase::Resolve { keys }, partitions: &[decider] };
             let version = node.await_decision(id, ticket, question, began_ms).await?;
             Ok(version.map(|_| {
                 drop(node.start_apart(id, decider, TwoPhase::Forget));
@@ -335,7 +338,7 @@ impl Committer {
         self: &Arc<Self>,
         id: TransactionId,
         ticket: Ticket,
-        question: DecisionQuestion,
+        question: DecisionQuestion<'_>,
         began_ms: u64,
     ) -> Result<Option<u64>, Failure> {
         match ticket.wait().await {
@@ -350,21 +353,19 @@ impl Committer {
     pub(super) async fn ask_decider(
         self: &Arc<Self>,
         id: TransactionId,
-        question: DecisionQuestion,
+        question: DecisionQuestion<'_>,
         began_ms: u64,
     ) -> Result<Option<u64>, Failure> {
-        let DecisionQuestion { decider, message: question, is_alone } = question;
+        let DecisionQuestion { decider, message: question, partitions } = question;
         let end_ms = self.shared.host.monotonic_ms() + self.shared.live.request_timeout_ms();
         let mut answer = self.send_to(id, decider, question.clone()).await;
         while is_early_denial(&answer) && self.shared.host.monotonic_ms() < end_ms {
             tokio::time::sleep(EARLY_PAUSE).await;
             answer = self.send_to(id, decider, question.clone()).await;
         }
-        // A decider vouches only for the number of its own copies.
-        let is_vouched = is_alone || self.shared.redundancy.followers_min() == 0;
         match answer {
             Ok(Outcome::Set { version, .. }) => {
-                if is_vouched {
+                if self.has_enough_copies(id, partitions).await {
                     Ok(version)
                 } else {
                     Err(in_doubt())
@@ -373,6 +374,27 @@ impl Committer {
             Ok(_) if self.shared.host.monotonic_ms() < began_ms + DECISION_KNOWN_MS => Ok(None),
             _ => Err(in_doubt()),
         }
+    }
+
+    /// Returns whether a committed transaction has the copies that `min_replicas_to_write` demands. Its decider
+    /// has vouched only for its own partition.
+    async fn has_enough_copies(self: &Arc<Self>, id: TransactionId, partitions: &[Partition]) -> bool {
+        if partitions.len() == 1 || self.shared.redundancy.followers_min() == 0 {
+            return true;
+        }
+        // A new primary confirms nothing until a follower has its tail.
+        let confirming = async {
+            while !answers(self.start_in_each(id, partitions, &TwoPhase::CheckCopies))
+                .await
+                .iter()
+                .all(|answer| *answer == Ok(Outcome::Changed(true)))
+            {
+                tokio::time::sleep(EARLY_PAUSE).await;
+            }
+        };
+        self.shared.state().uses_protocol_6()
+            && !DataBug::DoubtOutlastsFailover.is_planted()
+            && tokio::time::timeout(COPIES_WAIT, confirming).await.is_ok()
     }
 
     /// Commits by the write of the decider, and lets the other partitions apply their shares.

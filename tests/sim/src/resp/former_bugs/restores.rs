@@ -1,0 +1,85 @@
+//! Scenes in which a node starts from an older copy of its directory.
+
+use std::time::Duration;
+
+use caskade_engine::SyncPolicy;
+use caskade_engine::slots::partition_of;
+use caskade_node::config::Settings;
+use rand::rngs::StdRng;
+
+use super::cluster::{SceneCluster, Traces, sleep_ms};
+use crate::faults::Fault;
+use crate::resp::reply::Reply;
+use crate::resp::stage::demand;
+
+/// Time in which the other nodes learn that a directory has changed, in milliseconds.
+const REPORTED_MS: u64 = 4_000;
+
+pub(super) async fn primary_loses_power_beside_a_restored_copy(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.sync = SyncPolicy::Never;
+    let cluster = SceneCluster::form(rng, traces, 5, settings).await?;
+    let (key, [primary, restored]) = cluster.key_beside_coordinator();
+    cluster.ask(primary, &format!("SET {key} deleted")).await?;
+    let copy = cluster.world().copy_directory(restored);
+    cluster.ask(primary, &format!("DEL {key}")).await?;
+    let store = cluster.plane(primary)?.engine().clone();
+    let partition = partition_of(key.as_bytes());
+    // Both copies have the tombstone, and no reader of the feed needs it.
+    store.mark_clean(partition, store.partition_stats(partition).highest_version);
+    cluster
+        .until("the tombstone is gone", || store.merge().is_ok() && store.collected(partition) > 0)
+        .await?;
+    sleep_ms(REPORTED_MS).await;
+
+    let id = cluster.id(restored);
+    cluster.apply(&[Fault::Kill(restored)]);
+    cluster.until_committed("the follower is down", |state| !state.is_up(id)).await?;
+    cluster.apply(&[Fault::PowerLoss(primary)]);
+    cluster.world().restore_directory(restored, copy);
+    cluster.apply(&[Fault::Restart(restored)]);
+    cluster.until_committed("the follower is up", |state| state.is_up(id)).await?;
+    cluster.wait_whole().await?;
+    let found = cluster.ask(primary, &format!("EXISTS {key}")).await?;
+    demand(found == Reply::Int(0), || "a deleted key is back".to_owned())
+}
+
+pub(super) async fn restored_primary_commits_before_the_votes_return(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let stand_in = cluster.coordinator();
+    let (key, [restored, base]) = cluster.key_beside_coordinator();
+    let find = |copies: [usize; 2]| {
+        let mut names = (0..).map(|number| format!("other{number}"));
+        let fits = |it: &String| {
+            cluster.site.copies_of(it).1 == copies
+                && partition_of(it.as_bytes()) != partition_of(key.as_bytes())
+        };
+        names.find(fits).unwrap_or_default()
+    };
+    let decider = find([stand_in, base]);
+    let neighbour = find([restored, base]);
+    let copy = cluster.world().copy_directory(restored);
+    sleep_ms(REPORTED_MS).await;
+    cluster.ask(stand_in, &format!("SET {key} old")).await?;
+    sleep_ms(REPORTED_MS).await;
+    cluster.stop(base).await?;
+
+    // At the reply the stand-in has only the vote.
+    cluster.world().network.fix_delay(Duration::from_millis(20));
+    cluster.ask(stand_in, &format!("MSET {key} new {decider} new")).await?;
+    cluster.apply(&[Fault::Kill(restored), Fault::Kill(stand_in)]);
+    cluster.world().network.fix_delay(Duration::from_millis(1));
+    cluster.world().restore_directory(restored, copy);
+    cluster.apply(&[Fault::Restart(restored), Fault::Restart(base)]);
+    sleep_ms(2 * REPORTED_MS).await;
+    cluster.ask(restored, &format!("MSET {{{key}}}later 1 {neighbour} 1")).await?;
+    cluster.wait_whole().await?;
+    let found = cluster.ask(stand_in, &format!("MGET {key} {decider}")).await?;
+    demand(found.texts() == ["new", "new"], || format!("an acknowledged transaction leaves {found:?}"))
+}
