@@ -37,6 +37,7 @@ mod run;
 mod select;
 mod space;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -114,7 +115,7 @@ fn merge_due(core: &Core, due: Due) -> Result<Merged, MergeError> {
     core.merges.stop.store(false, Ordering::Release);
     let mut done = Merged::default();
     loop {
-        let inputs = select(core, due)?;
+        let inputs = select_measured(core, due)?;
         // A record that is being restored may be older than a tombstone in the inputs: the run must see
         // it.
         if inputs.is_empty() || !core.merges.restores.wait() {
@@ -129,6 +130,24 @@ fn merge_due(core: &Core, due: Due) -> Result<Merged, MergeError> {
         if !inputs.iter().any(|file| file.is_damaged()) {
             return Ok(done);
         }
+    }
+}
+
+/// Selects the inputs of a run. If they would not fit whole, it first measures which of their replaced
+/// records must be copied, because a run that finds no room wastes the reserve.
+fn select_measured(core: &Core, due: Due) -> Result<Vec<Arc<DataFile>>, MergeError> {
+    let mut measured = BTreeSet::new();
+    loop {
+        let inputs = select(core, due)?;
+        let bytes: u64 = inputs.iter().map(|file| file.len()).sum();
+        if inputs.iter().all(|file| measured.contains(&file.id))
+            || !replaced::may_be_needed(core)
+            || bytes <= space::room_to_copy(core, core.space()?)
+        {
+            return Ok(inputs);
+        }
+        replaced::measure(core, &inputs)?;
+        measured.extend(inputs.iter().map(|file| file.id));
     }
 }
 
@@ -167,6 +186,9 @@ pub(crate) fn write_missing_hints(core: &Core) {
 fn write_hints_now(core: &Core, skipped: &[u64]) -> Result<u64, MergeError> {
     let mut written = 0;
     for file in core.files.all().into_iter().filter(|file| file.lacks_hint() && !skipped.contains(&file.id)) {
+        if !space::has_room_for_hints(core)? {
+            break;
+        }
         let header = file.header();
         let stop = || core.merges.stopped();
         let paths = (&*file.path, &*core.directory.hint_path(file.id));
@@ -190,10 +212,7 @@ fn run_within_space(core: &Core, inputs: &[Arc<DataFile>]) -> Result<Merged, Mer
     let figures = inputs.iter().map(|file| core.keydir.figures().of(file.slot));
     let kept: u64 = figures.map(|figure| figure.live_bytes + figure.tombstone_bytes).sum();
     let kept = kept + inputs.iter().map(|file| replaced::needed_bytes(core, file)).sum::<u64>();
-    let free_bytes = core.space()?.free_bytes;
-    if kept > free_bytes {
-        core.directory.reserve().release(kept - free_bytes);
-    }
+    space::make_room(core, kept)?;
     let result = Run::new(core, inputs).run();
     match &result {
         Ok(_) => core.merges.copied_max.store(u64::MAX, Ordering::Relaxed),

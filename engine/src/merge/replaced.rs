@@ -5,15 +5,17 @@
 //! record is copied whose tombstone the run may drop, because a start would revive it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::output::Output;
+use super::run::visit_prefetched;
 use super::space;
 use crate::core::Core;
 use crate::data_file::{DataFile, open_to_read};
 use crate::error::{IoError, MergeError};
 use crate::format::hint::{HintEntry, section_entries};
 use crate::format::{Kind, Parsed, bound_of};
-use crate::hint_file::HintSource;
+use crate::hint_file::{HintSource, Visited, entry_of};
 use crate::kept_states::{KeptBytes, KeptInFile, KeptStates, ReplacedRecord};
 use crate::keydir::position_of;
 use crate::record::Version;
@@ -46,6 +48,8 @@ pub(super) struct ReplacedRecords<'a> {
     /// By partition, position, and the oldest state that may have the record.
     needed: BTreeMap<(Partition, u64, Version), NeededRecord<'a>>,
     judged_at_len: usize,
+    /// Whether the records are only counted.
+    only_measures: bool,
 }
 
 /// Returns the kept states of a partition, none of which has a record whose tombstone may be dropped. All
@@ -69,9 +73,36 @@ pub(super) fn needed_bytes(core: &Core, file: &DataFile) -> u64 {
     file.kept.lock().shares.iter().filter(is_needed).map(|share| share.bytes).sum()
 }
 
+/// Returns whether any partition has a write after its oldest kept state.
+pub(super) fn may_be_needed(core: &Core) -> bool {
+    all_partitions().any(|it| core.keydir.stats(it).highest_version > states_of(core, it).first_from(0))
+}
+
+/// Finds the needed records of these files, so that [`needed_bytes`] knows them.
+pub(super) fn measure(core: &Core, files: &[Arc<DataFile>]) -> Result<(), MergeError> {
+    let mut replaced = ReplacedRecords { only_measures: true, ..ReplacedRecords::new(core) };
+    let unused = &mut Merged::default();
+    replaced.judge();
+    for file in files.iter().filter(|file| !file.kept.lock().is_whole_file) {
+        if replaced.note_by_hint(file, unused)? {
+            continue;
+        }
+        let handle = open_to_read(&**core.directory.file_system(), &file.path)?;
+        visit_prefetched(core, file, &handle, |visited, _| match visited {
+            Visited::Record(offset, record) => {
+                replaced.note(file, &entry_of(file.id, offset, record), unused)
+            }
+            // The run reports it.
+            Visited::Bad { .. } => Ok(()),
+        })?;
+    }
+    replaced.take_needed();
+    Ok(())
+}
+
 impl<'a> ReplacedRecords<'a> {
     pub(super) fn new(core: &'a Core) -> Self {
-        Self { core, states: Vec::new(), needed: BTreeMap::new(), judged_at_len: 0 }
+        Self { core, states: Vec::new(), needed: BTreeMap::new(), judged_at_len: 0, only_measures: false }
     }
 
     /// Asks the owner for the kept states, and forgets the records that they do not need. Call it before each
@@ -91,13 +122,16 @@ impl<'a> ReplacedRecords<'a> {
         self.states.get(usize::from(partition)).is_some_and(|states| newest > states.first_from(0))
     }
 
-    /// Notes a record to which the keydir does not point.
+    /// Notes a record if it is replaced, and may be needed.
     pub(super) fn note(
         &mut self,
         file: &'a DataFile,
         entry: &HintEntry<'_>,
         merged: &mut Merged,
     ) -> Result<(), MergeError> {
+        if self.only_measures && self.needed.len() >= NEEDED_RECORDS_MAX {
+            return Ok(());
+        }
         let partition = partition_of(entry.key);
         let position = position_of(entry.key);
         let present = self.core.keydir.entries_at(partition, position);
@@ -126,21 +160,21 @@ impl<'a> ReplacedRecords<'a> {
         }
         if self.needed.len() >= self.judged_at_len {
             self.judge();
-            if self.needed.len() >= NEEDED_RECORDS_MAX {
+            if self.needed.len() >= NEEDED_RECORDS_MAX && !self.only_measures {
                 self.copy_needed(merged)?;
             }
         }
         Ok(())
     }
 
-    /// Notes the records of a file without live ones, by its hint. Returns `false` if that cannot be read.
-    pub(super) fn note_dead_file(
+    /// Notes the replaced records of a file by its hint. Returns `false` if that cannot be read.
+    pub(super) fn note_by_hint(
         &mut self,
         file: &'a DataFile,
         merged: &mut Merged,
     ) -> Result<bool, MergeError> {
         let core = self.core;
-        if !all_partitions().any(|it| self.concerns(it, core.keydir.stats(it).highest_version)) {
+        if !may_be_needed(core) {
             return Ok(true);
         }
         let file_system = &**core.directory.file_system();
@@ -163,20 +197,28 @@ impl<'a> ReplacedRecords<'a> {
         Ok(true)
     }
 
+    /// Returns the noted records that are still needed, in the order of the files. Tells each file about its
+    /// own, so that the next selection knows their size.
+    fn take_needed(&mut self) -> Vec<NeededRecord<'a>> {
+        self.judge();
+        let mut records = Vec::from_iter(std::mem::take(&mut self.needed).into_values());
+        records.sort_unstable_by_key(|record| (record.file.id, record.offset));
+        for of_file in records.chunk_by(|one, other| one.file.id == other.file.id) {
+            *of_file[0].file.kept.lock() =
+                KeptInFile { shares: self.shares_of(of_file), is_whole_file: false };
+        }
+        records
+    }
+
     /// Copies the noted records that are still needed, durably. Adds the written bytes to `bytes_freed`, like
     /// every output of a run.
     pub(super) fn copy_needed(&mut self, merged: &mut Merged) -> Result<(), MergeError> {
         if self.needed.is_empty() {
             return Ok(());
         }
-        self.judge();
-        let mut records = Vec::from_iter(std::mem::take(&mut self.needed).into_values());
-        records.sort_unstable_by_key(|record| (record.file.id, record.offset));
-        // If the copies find no room, the next selection knows their size, and prefers other files.
-        for of_file in records.chunk_by(|one, other| one.file.id == other.file.id) {
-            *of_file[0].file.kept.lock() =
-                KeptInFile { shares: self.shares_of(of_file), is_whole_file: false };
-        }
+        let records = self.take_needed();
+        // The selection of the inputs may not have known these records.
+        space::make_room(self.core, records.iter().map(|record| u64::from(record.len)).sum())?;
         let mut left = &records[..];
         while !left.is_empty() {
             // The tombstones of these keys must wait for the copies, as they did for the inputs.

@@ -112,7 +112,7 @@ impl<'a> Run<'a> {
         for input in inputs {
             self.replaced.judge();
             if let Some(records) = space::records_of_dead(self.core, input)
-                && self.replaced.note_dead_file(input, &mut self.merged)?
+                && self.replaced.note_by_hint(input, &mut self.merged)?
             {
                 self.input_records += records;
                 self.dropped.take_file(input);
@@ -294,7 +294,7 @@ impl<'a> Run<'a> {
 /// Calls `visit` for every item of a complete file, and with whether that part of the file is cold.
 /// Prefetches the keydir's entries of the next records: their order is random, so each lookup would wait for
 /// memory.
-fn visit_prefetched(
+pub(super) fn visit_prefetched(
     core: &Core,
     file: &DataFile,
     handle: &Arc<dyn FileHandle>,

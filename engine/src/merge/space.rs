@@ -38,6 +38,9 @@ const SPARE_SHARE: u64 = 64;
 /// Bytes that a merge leaves free where space is low.
 const SPARE_BYTES_LOW: u64 = 64 << 10;
 
+/// Bytes that a run writes besides its records: the heads and ends of its outputs, and the eras file.
+const OVERHEAD_BYTES: u64 = 32 << 10;
+
 /// Minimum of dead bytes for completing the active file early; with fewer, a new file gains nothing.
 const DEAD_BYTES_MIN: u64 = 64 << 10;
 
@@ -110,6 +113,21 @@ pub(super) fn room_to_copy(core: &Core, space: Space) -> u64 {
     };
     let room = space.free_bytes.saturating_add(core.directory.reserve().held());
     room.saturating_sub(spare).min(core.merges.copied_max.load(Ordering::Relaxed))
+}
+
+/// Frees as much of the reserve as copies of this size need.
+pub(super) fn make_room(core: &Core, bytes: u64) -> Result<(), MergeError> {
+    let free_bytes = core.space()?.free_bytes;
+    if bytes > 0 && bytes + OVERHEAD_BYTES > free_bytes {
+        core.directory.reserve().release(bytes + OVERHEAD_BYTES - free_bytes);
+    }
+    Ok(())
+}
+
+/// Returns whether hints may be written. On a full disk they would take the room that a merge has freed for
+/// deletions, and from which the reserve is filled again.
+pub(super) fn has_room_for_hints(core: &Core) -> Result<bool, MergeError> {
+    Ok(!core.merges.is_space_low() || core.space()?.free_bytes >= 2 * core.options.reserve_bytes)
 }
 
 /// Returns whether a file is complete and nothing points to it.

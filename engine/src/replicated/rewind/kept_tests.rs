@@ -17,10 +17,14 @@ struct Trial {
 }
 
 fn open(disk: &FaultyFileSystem) -> Store {
+    open_with(disk, 0)
+}
+
+fn open_with(disk: &FaultyFileSystem, reserve_bytes: u64) -> Store {
     let mut options = Options::new("/store");
     options.background = false;
     options.map_files = false;
-    options.reserve_bytes = 0;
+    options.reserve_bytes = reserve_bytes;
     let store = Store::open_on(Arc::new(disk.clone()), options).unwrap().0;
     store.set_frees_tombstones(true);
     store.await_kept_states();
@@ -139,8 +143,34 @@ fn full_disk_loses_no_kept_state_and_gets_room_from_other_files() {
     trial.keep(401, &[]);
     trial.store.0.merges.set_space_low(true);
     trial.disk.leave_free(0);
-    assert!(trial.store.run_once().is_err());
     trial.store.run_once().unwrap();
     assert!(trial.has_state(401));
     assert_eq!(trial.stored_values(), 3);
+}
+
+#[test]
+fn merge_on_a_full_disk_copies_kept_records_within_the_reserve_and_leaves_its_gain_free() {
+    let disk = FaultyFileSystem::new();
+    let store = open_with(&disk, 256 << 10);
+    let mut trial = Trial { store, disk, states: vec![(0, Values::new())] };
+    trial.keep(u64::MAX, &[]);
+    trial.store.run_once().unwrap();
+    // Half of each file is live. A quarter is replaced for good, and a quarter by unconfirmed deletions.
+    for key in 0..800 {
+        trial.write(key, true);
+        if key % 40 == 39 {
+            trial.store.0.log.seal_active().unwrap();
+        }
+    }
+    (0..800).step_by(4).for_each(|key| trial.write(key, false));
+    let confirmed = trial.highest();
+    (1..800).step_by(4).for_each(|key| trial.write(key, false));
+    trial.keep(confirmed, &[]);
+    trial.store.0.merges.set_space_low(true);
+    trial.disk.leave_free(0);
+
+    let merged = trial.store.run_once().unwrap();
+    assert!(trial.has_state(confirmed));
+    assert!(merged.bytes_freed > 150_000, "{merged:?}");
+    assert!(trial.store.0.space().unwrap().free_bytes > 400_000, "{merged:?}");
 }
