@@ -312,12 +312,13 @@ impl World {
         }
     }
 
-    /// Returns whether the cluster can take writes without this node, if they need followers.
+    /// Returns whether the cluster can take writes without this node, or has lost it anyway.
     fn can_spare(&self, node: usize) -> bool {
         let state = self.log.state();
         let others = state.members.iter().filter(|(id, _)| **id != self.nodes[node].id);
         let holders = others.filter(|(_, member)| state.share_of(member) > 0).count();
-        self.settings.min_replicas_to_write == 0 || holders > self.settings.min_replicas_to_write as usize
+        let followers_min = self.settings.min_replicas_to_write as usize;
+        followers_min == 0 || holders > followers_min || self.nodes[node].is_lost
     }
 
     fn leave(&mut self, node: usize) {

@@ -278,7 +278,7 @@ async fn phases(
     apply_faults(world, &mut watched, &schedule, length_ms).await?;
     world.lock().heal();
     wait_healed(world, &mut watched, HEAL_MAX).await.map_err(|why| format!("it did not heal: {why}"))?;
-    mishaps::play(world, rng).await?;
+    mishaps::play(world, &mut watched, rng).await?;
     walks.iter().for_each(Walks::stop_writing);
     moments.iter().for_each(Moments::stop_writing);
     clients.stop().await;

@@ -49,7 +49,7 @@ static CHOSEN: OnceLock<Vec<Choice>> = OnceLock::new();
 fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
     use Profile::{
         Absences, Bursts, Collections, Counts, Flush, Full, GiveUp, Half, History, Large, Membership, Mixed,
-        OlderBase, Reassembly, Scripts, Sequences, Soak, Strangers, Takeover, Weak,
+        OlderBase, Reassembly, Restored, Scripts, Sequences, Soak, Strangers, Takeover, Weak,
     };
     match (choice, kind) {
         (_, Sequences) => Some("its clusters are listed"),
@@ -69,9 +69,8 @@ fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
         (Choice::Scripts | Choice::Limit, Counts) => Some("it counts the work of all clients"),
         (Choice::DemandedFollower, Full) => Some("a follower without a free byte takes no deletion"),
         (Choice::ThreeCopies, Absences) => Some("it chooses the number of copies itself"),
-        (Choice::Witness | Choice::ThreeCopies, OlderBase | Reassembly | GiveUp | Soak) => {
-            Some("its course needs a stand-in among three nodes")
-        }
+        (Choice::Witness | Choice::ThreeCopies, OlderBase | Reassembly | GiveUp | Soak)
+        | (Choice::Witness, Restored) => Some("its course needs a stand-in among three nodes"),
         (Choice::History, Flush) => Some("with a history, a flush drops no partition"),
         (Choice::Witness | Choice::ThreeCopies, Takeover) => Some("it has two nodes"),
         _ => None,

@@ -20,6 +20,7 @@ use crate::resp::steps::Stepped;
 use crate::resp::votes::Ambush;
 use crate::resp::{counts, deliveries, full, moves, sentinels, sharing, strangers};
 use crate::schedule::{Schedule, draw};
+use crate::settings::{self, Choice};
 use crate::world::{Shape, World};
 
 /// Length of an attack, in milliseconds.
@@ -65,7 +66,8 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     let (mut settings, upgrades) =
         (Settings::default(), profile == Profile::Order && seed.is_multiple_of(UPGRADE_EVERY));
     settings.protocol_max = if upgrades { 2 + (seed / UPGRADE_EVERY % 2) as u16 } else { 0 };
-    if profile == Profile::Deliveries {
+    // With a demanded follower, older protocols leave the outcome of a transaction unknown.
+    if profile == Profile::Deliveries && !settings::has(Choice::DemandedFollower) {
         settings.protocol_max = [0, 0, 0, 2, 3][(seed % 5) as usize];
     }
     if profile == Profile::Steps {

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::restored::pass;
 use super::{HEAL_MAX, wait_healed};
 use crate::faults::Fault;
+use crate::invariants::Watch;
 use crate::settings::{self, Choice};
 use crate::world::World;
 
@@ -27,7 +28,11 @@ const REPORTED_MS: u64 = 4_000;
 const MISHAP_MAX: Duration = Duration::from_secs(40);
 
 /// Plays the mishaps that the seed has drawn, on a whole cluster, and heals it again.
-pub(super) async fn play(world: &Arc<Mutex<World>>, rng: &mut StdRng) -> Result<(), String> {
+pub(super) async fn play(
+    world: &Arc<Mutex<World>>,
+    watched: &mut [Box<dyn Watch>],
+    rng: &mut StdRng,
+) -> Result<(), String> {
     for mishap in [Choice::CopiedDirectory, Choice::DeathInPlan].into_iter().filter(|it| settings::has(*it)) {
         let state = world.lock().log.state();
         let mut members = world.lock().running_members();
@@ -47,7 +52,7 @@ pub(super) async fn play(world: &Arc<Mutex<World>>, rng: &mut StdRng) -> Result<
         } else if members.len() > 3 {
             die_while_leaving(world, node, rng.random_range(0..600)).await?;
         }
-        wait_healed(world, &mut [], HEAL_MAX).await?;
+        wait_healed(world, watched, HEAL_MAX).await?;
     }
     Ok(())
 }

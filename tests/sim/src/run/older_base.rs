@@ -18,6 +18,7 @@ use super::restored::{MARKS_MS, pass};
 use super::{FORM_MAX, Failed, Report, records, wait_healed};
 use crate::resp::abandoned_pops::Queues;
 use crate::resp::restored_votes::Writer;
+use crate::settings::{self, Choice};
 use crate::world::{Shape, World};
 
 /// A multiple of this as the world's seed selects no history, and no retention of tombstones.
@@ -48,7 +49,10 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     } else if seed % 16 == 10 {
         returned_pops(&ledger, &mut rng, seed / 16 % 3 == 2).await
     } else if seed % 8 == 1 {
-        unrequested_writes(&ledger, &mut rng, seed / 8 % 3).await
+        // A base may have no copy of a whole database. A weak one keeps shares that it has applied alone,
+        // which only a tombstone deletes.
+        let needs_tombstones = crate::together::is_on() || settings::has(Choice::WeakSync);
+        unrequested_writes(&ledger, &mut rng, if needs_tombstones { 1 } else { seed / 8 % 3 }).await
     } else {
         phases(&ledger, &mut rng, seed % 4).await
     };

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::restored::{CHANGE_MS, Directory, MARKS_MS, pass};
 use super::{FORM_MAX, Failed, HEAL_MAX, Report, wait_equal, wait_healed};
+use crate::resp::neighbours;
 use crate::resp::restored_votes::Writer;
 use crate::settings::{self, Choice};
 use crate::world::{Shape, World};
@@ -171,7 +172,10 @@ impl Scene {
         if !stale.is_empty() && (reply.is_ok() || stale.len() < self.writer.keys()) {
             return Err(format!("{stale:?} lack a transaction whose entry node has died"));
         }
-        match &self.writer.alarms()[..] {
+        // The transactions of further clients may have been open at the restore.
+        let mut alarms = self.writer.alarms();
+        alarms.retain(|alarm| !neighbours::are_chosen() || alarm.contains("later:"));
+        match &alarms[..] {
             [] => Ok(()),
             alarms => Err(format!("an ordinary abort is reported: {alarms:?}")),
         }
