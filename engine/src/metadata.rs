@@ -33,6 +33,7 @@ pub(crate) fn remove(directory: &Directory, name: &str) -> Result<(), IoError> {
 }
 
 /// Returns the name of the file that has the metadata of this name, in the directory of a store.
+#[doc(hidden)]
 pub fn metadata_file_name(name: &str) -> String {
     format!("{name}{SUFFIX}")
 }

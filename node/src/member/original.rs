@@ -7,6 +7,8 @@
 //! of their own.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use caskade_engine::replicated::{Store, metadata_file_name};
@@ -35,6 +37,33 @@ const COPY_NOTE: &str = "copy";
 /// Returns whether a member announces other addresses than those with which it is registered.
 pub(super) fn has_moved(state: &ClusterState, node: NodeId, addrs: &[String]) -> bool {
     state.member(node).is_some_and(|member| member.announcement.peer_addrs != addrs)
+}
+
+/// The progress of a process with the check of its [relocation](super::relocation).
+pub(super) struct Relocation {
+    /// Whether its directory knows the node at another address.
+    pub(super) has_moved: bool,
+    pub(super) is_admitted: AtomicBool,
+    /// Monotonic time at which it first knew a coordinator.
+    pub(super) began_ms: OnceLock<u64>,
+}
+
+impl Relocation {
+    /// Creates it for a node with these addresses, whose directory has this state.
+    pub(super) fn new(state: &ClusterState, node: NodeId, addrs: &[String]) -> Self {
+        let has_moved = has_moved(state, node, addrs);
+        Self { has_moved, is_admitted: AtomicBool::new(!has_moved), began_ms: OnceLock::new() }
+    }
+
+    /// Returns whether the node still needs the coordinator's verdict.
+    pub(super) fn is_open(&self) -> bool {
+        !self.is_admitted.load(Ordering::Acquire)
+    }
+
+    /// Notes that a member has introduced itself at a bootstrap address.
+    pub(super) fn note_listed_member(&self) {
+        self.is_admitted.store(true, Ordering::Release);
+    }
 }
 
 /// A member's directory at a start, and the settings with which it starts.

@@ -4,18 +4,16 @@
 //! address it joins only if its bootstrap list names a running member, which shows the operator's intent. The
 //! search for the [original](super::original) asks the same, but reaches nobody while the cluster is down.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
 
 use super::Member;
 use super::bugs::MemberBug;
-use super::original::{has_moved, older_directory};
+use super::original::{Relocation, has_moved, older_directory};
 use crate::api::Event;
 use crate::cluster::starts::Mark;
-use crate::cluster::state::ClusterState;
 use crate::control::{ControlAnswer, ControlRequest, Moved};
 use crate::id::NodeId;
 
@@ -25,33 +23,6 @@ const LISTED_WAIT_MS: u64 = 2_000;
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum of the characters of a peer's address in an event.
 const ADDR_CHARS_MAX: usize = 256;
-
-/// The progress of a process with the check of its new address.
-pub(super) struct Relocation {
-    /// Whether its directory knows the node at another address.
-    pub(super) has_moved: bool,
-    is_admitted: AtomicBool,
-    /// Monotonic time at which it first knew a coordinator.
-    began_ms: OnceLock<u64>,
-}
-
-impl Relocation {
-    /// Creates it for a node with these addresses, whose directory has this state.
-    pub(super) fn new(state: &ClusterState, node: NodeId, addrs: &[String]) -> Self {
-        let has_moved = has_moved(state, node, addrs);
-        Self { has_moved, is_admitted: AtomicBool::new(!has_moved), began_ms: OnceLock::new() }
-    }
-
-    /// Returns whether the node still needs the coordinator's verdict.
-    pub(super) fn is_open(&self) -> bool {
-        !self.is_admitted.load(Ordering::Acquire)
-    }
-
-    /// Notes that a member has introduced itself at a bootstrap address.
-    pub(super) fn note_listed_member(&self) {
-        self.is_admitted.store(true, Ordering::Release);
-    }
-}
 
 impl Member {
     /// Checks that this process may ask the coordinator for its registration, and ends it if it is a copy.

@@ -53,7 +53,8 @@ struct Args {
     #[arg(long)]
     list: bool,
     /// Plays the scene of a former bug: a name that `--list-former-bugs` prints.
-    #[arg(long, value_parser = former_bug, conflicts_with_all = ["faults", "scene", "together", "choices", "plant"])]
+    #[arg(long, value_parser = former_bug)]
+    #[arg(conflicts_with_all = ["faults", "scene", "together", "choices", "plant"])]
     former_bug: Option<&'static FormerBug>,
     /// Plants the former bug, so that its scene must fail.
     #[arg(long, requires = "former_bug")]

@@ -305,17 +305,16 @@ async fn phases(
         moments.finish(rng).await?;
     }
     let Followed { changes, gaps } = readers.finish().await?;
-    if gaps > 0 && attack.profile == Profile::Membership && world.lock().keeps_tombstones() {
+    // A reboot of a weak store ends its history, and may have cost it changes.
+    let keeps_all = attack.profile == Profile::Membership && !settings::has(Choice::WeakSync);
+    if gaps > 0 && keeps_all && world.lock().keeps_tombstones() {
         return Err(format!("readers of the feed had {gaps} gaps, although the nodes keep all tombstones"));
     }
     let transactions = match collections {
         Some(collections) => collections.finish(rng).await?,
         None => 0,
     };
-    // A reboot ends the history of a weak store.
-    let must_reach =
-        attack.profile == Profile::Membership && !shape.is_old && !settings::has(Choice::WeakSync);
-    let report = check_history(rng, must_reach, &clients, &world.lock())?;
+    let report = check_history(rng, keeps_all && !shape.is_old, &clients, &world.lock())?;
     Ok(Report {
         operations: report.operations + transactions,
         faults: schedule.len() as u64,

@@ -74,7 +74,8 @@ impl Trial {
 
 #[test]
 fn kept_states_survive_merges_and_power_losses_and_revive_no_key() {
-    for seed in 0..12_u64 {
+    let seeds: u64 = if std::env::var_os("CASKADE_ALL_CASES").is_some() { 12 } else { 2 };
+    for seed in 0..seeds {
         let mut trial = Trial::new();
         let mut confirmed = 0;
         let mut earlier = Vec::new();
@@ -99,7 +100,7 @@ fn kept_states_survive_merges_and_power_losses_and_revive_no_key() {
                     earlier.clear();
                     trial.store.mark_clean(partition(), confirmed);
                 }
-                _ => trial.write((drawn >> 8) % 5, (drawn >> 16) % 3 > 0),
+                _ => trial.write((drawn >> 8) % 5, !(drawn >> 16).is_multiple_of(3)),
             }
             trial.keep(confirmed, &earlier);
             for state in earlier.iter().copied().chain(confirmed..=trial.highest()) {

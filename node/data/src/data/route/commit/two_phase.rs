@@ -376,8 +376,8 @@ impl Committer {
         }
     }
 
-    /// Returns whether a committed transaction has the copies that `min_replicas_to_write` demands. Its decider
-    /// has vouched only for its own partition.
+    /// Returns whether a committed transaction has the copies that `min_replicas_to_write` demands. Its
+    /// decider has vouched only for its own partition.
     async fn has_enough_copies(self: &Arc<Self>, id: TransactionId, partitions: &[Partition]) -> bool {
         if partitions.len() == 1 || self.shared.redundancy.followers_min() == 0 {
             return true;
