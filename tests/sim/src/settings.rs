@@ -72,6 +72,7 @@ fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
         (Choice::Witness | Choice::ThreeCopies, OlderBase | Reassembly | GiveUp | Soak)
         | (Choice::Witness, Restored) => Some("its course needs a stand-in among three nodes"),
         (Choice::History, Flush) => Some("with a history, a flush drops no partition"),
+        (Choice::History, Reassembly) => Some("it draws a history itself, except for its flush"),
         (Choice::Witness | Choice::ThreeCopies, Takeover) => Some("it has two nodes"),
         _ => None,
     }
