@@ -68,7 +68,7 @@ fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
         }
         (Choice::Scripts | Choice::Limit, Counts) => Some("it counts the work of all clients"),
         (Choice::DemandedFollower, Full) => Some("a follower without a free byte takes no deletion"),
-        (Choice::ThreeCopies, Absences) => Some("it chooses the number of copies itself"),
+        (Choice::ThreeCopies, Absences | Strangers) => Some("it chooses the number of copies itself"),
         (Choice::Witness | Choice::ThreeCopies, OlderBase | Reassembly | GiveUp | Soak)
         | (Choice::Witness, Restored) => Some("its course needs a stand-in among three nodes"),
         (Choice::History, Flush) => Some("with a history, a flush drops no partition"),
