@@ -63,7 +63,7 @@ pub(crate) fn found_changes(
     bytes_min: u64,
     count_max: usize,
 ) -> Result<Option<Changes>, ReadError> {
-    let Some(following) = core.keydir.following(partition, after) else { return Ok(None) };
+    let Some(following) = core.keydir.following(partition, after, count_max) else { return Ok(None) };
     let mut page = Page::new(after, bytes_min, count_max);
     page.read(core, partition, following, Err)?;
     Ok(Some(page.changes))
@@ -78,7 +78,7 @@ fn page<E>(
 ) -> Result<Changes, E> {
     let mut page = Page::new(after, bytes_min, usize::MAX);
     loop {
-        let following = core.keydir.search_following(partition, page.changes.up_to);
+        let following = core.keydir.search_following(partition, page.changes.up_to, usize::MAX);
         page.read(core, partition, following, &mut on_unreadable)?;
         if !page.changes.more || page.is_full() {
             return Ok(page.changes);

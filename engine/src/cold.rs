@@ -6,6 +6,8 @@
 
 mod loader;
 mod name_sources;
+mod rounds;
+mod stretches;
 
 use std::cell::Cell;
 use std::io;
@@ -13,7 +15,10 @@ use std::io;
 use smallvec::SmallVec;
 
 pub use self::loader::{Loader, suits_loader};
-pub(crate) use self::name_sources::Upcoming;
+pub(crate) use self::name_sources::{Filling, Upcoming};
+#[doc(hidden)]
+pub use self::rounds::Portion;
+pub(crate) use self::rounds::{Rounds, next_round};
 use crate::core::{Core, is_meant};
 use crate::data_file::{Caching, Stored};
 use crate::error::{IoError, ReadError};
@@ -145,7 +150,7 @@ impl<'a, I: Iterator<Item = (Partition, u64)> + Clone> ReadAhead<'a, I> {
         self.loaded = Loaded::default();
         let mut cold = entries;
         cold.retain(|entry| self.core.files.is_cold(entry.location()));
-        self.take_names(&mut cold);
+        self.take_known(&mut cold);
         if cold.is_empty() {
             return Ok(());
         }
@@ -157,18 +162,30 @@ impl<'a, I: Iterator<Item = (Partition, u64)> + Clone> ReadAhead<'a, I> {
         }
         if let Some(upcoming) = &self.upcoming {
             name_sources::read_ahead(self.core, cold.len(), upcoming);
-            self.take_names(&mut cold);
+            self.take_known(&mut cold);
         }
         cold.retain(|it| self.needs_values || it.location().len <= crate::data_file::PIECE_BYTES);
         let caching = self.caching.unwrap_or_else(|| self.core.files.caching_of_changes(cold.len()));
+        if self.caching.is_none() && self.core.files.cacheable_bytes_if_exceeded().is_some() {
+            // The changes of a partition lie side by side after a restore, and in a database that is together.
+            cold.sort_unstable_by_key(stretches::place_of);
+            self.loaded.0.extend(stretches::read_dense(self.core, &cold, || true));
+            self.loaded.0.sort_by_key(|(entry, _)| entry.position);
+            cold.retain(|entry| self.loaded.get(entry).is_none());
+        }
         self.loaded.load(self.core, &cold, caching);
         Ok(())
     }
 
-    fn take_names(&mut self, cold: &mut Vec<Entry>) {
-        if let Some(upcoming) = self.upcoming.as_ref().filter(|_| !cold.is_empty()) {
-            self.loaded.0.extend(self.core.names.take_known(cold, upcoming.needs_flags));
-            self.loaded.0.sort_by_key(|(entry, _)| entry.position);
-        }
+    /// Takes the entries that were read ahead out of `cold`.
+    fn take_known(&mut self, cold: &mut Vec<Entry>) {
+        let known = match (&self.upcoming, self.caching) {
+            _ if cold.is_empty() => return,
+            (Some(upcoming), _) => self.core.names.take_known(cold, upcoming.needs_flags),
+            (None, None) => self.core.rounds.take_known(cold),
+            (None, Some(_)) => return,
+        };
+        self.loaded.0.extend(known);
+        self.loaded.0.sort_by_key(|(entry, _)| entry.position);
     }
 }

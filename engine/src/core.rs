@@ -46,6 +46,7 @@ pub(crate) struct Core {
     pub(crate) history: Arc<History>,
     pub(crate) active_hints: ActiveHints,
     pub(crate) names: Names,
+    pub(crate) rounds: crate::cold::Rounds,
     /// Whether an owner assigns versions, judges expiry and declares partitions clean; otherwise the store
     /// does all of this itself.
     pub(crate) replicated: bool,

@@ -177,6 +177,21 @@ impl Default for Place {
     }
 }
 
+/// The progress of [`HintSource::continue_section`].
+#[derive(Debug, Default)]
+pub(crate) struct SectionWalk {
+    partition: usize,
+    bytes: u64,
+    entries: u32,
+    crc: crc32fast::Hasher,
+}
+
+impl SectionWalk {
+    pub(crate) fn new(partition: usize) -> Self {
+        Self { partition, ..Self::default() }
+    }
+}
+
 impl HintSource {
     fn in_file(path: PathBuf, header: &HintHeader) -> Self {
         let mut start = HINT_HEADER_LEN as u64;
@@ -248,46 +263,59 @@ impl HintSource {
         partition: usize,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<(SectionHead, Vec<u8>), String> {
-        let head = self.heads.get(partition).copied().unwrap_or_default();
         let mut part = Vec::new();
         let mut entries = 0;
-        let mut seen = 0;
-        // Returns the bytes of the whole entries.
-        let mut take = |bytes: &[u8]| {
-            let mut rest = bytes;
-            while let Ok((entry, after)) = HintEntry::decode(rest) {
-                seen += 1;
-                if is_wanted(entry.key) {
-                    entry.encode(&mut part);
-                    entries += 1;
-                }
-                rest = after;
+        let mut take = |entry: HintEntry<'_>| {
+            if is_wanted(entry.key) {
+                entry.encode(&mut part);
+                entries += 1;
             }
-            bytes.len() - rest.len()
         };
-        match &self.place {
-            Place::Memory(sections) => _ = take(sections.of(partition as Partition)),
-            Place::File { path, starts, .. } => {
-                let file = open_to_read(file_system, path).map_err(|error| error.to_string())?;
-                let mut at = starts.get(partition).copied().unwrap_or_default();
-                let end = at + u64::from(head.bytes);
-                let mut crc = crc32fast::Hasher::new();
-                let mut buffer = vec![0; PART_READ_BYTES];
-                let mut taken = 1;
-                while at < end && taken > 0 {
-                    buffer.truncate((end - at) as usize);
-                    file.read_exact_at(&mut buffer, at)
-                        .map_err(|e| IoError::new("read", path, e).to_string())?;
-                    taken = take(&buffer);
-                    crc.update(&buffer[..taken]);
-                    at += taken as u64;
-                }
-                if at < end || seen != head.entries || crc.finalize() != head.crc {
-                    return Err(format!("{} is damaged, or of a newer release", path.display()));
-                }
-            }
-        }
+        let mut walk = SectionWalk::new(partition);
+        while self.continue_section(file_system, &mut walk, &mut take)? > 0 {}
         Ok((SectionHead { bytes: part.len() as u32, entries, crc: crc32fast::hash(&part) }, part))
+    }
+
+    /// Shows the entries of the next piece of a section, and returns their bytes. The entries are verified
+    /// only when it has returned 0.
+    pub(crate) fn continue_section(
+        &self,
+        file_system: &dyn FileSystem,
+        walk: &mut SectionWalk,
+        mut show: impl FnMut(HintEntry<'_>),
+    ) -> Result<u64, String> {
+        let head = self.heads.get(walk.partition).copied().unwrap_or_default();
+        let left = u64::from(head.bytes) - walk.bytes;
+        let mut buffer = Vec::new();
+        let piece = match &self.place {
+            Place::Memory(_) if left == 0 => return Ok(0),
+            Place::Memory(sections) => sections.of(walk.partition as Partition),
+            Place::File { path, starts, .. } if left > 0 => {
+                let file = open_to_read(file_system, path).map_err(|error| error.to_string())?;
+                let at = starts.get(walk.partition).copied().unwrap_or_default() + walk.bytes;
+                buffer.resize(PART_READ_BYTES.min(left as usize), 0);
+                file.read_exact_at(&mut buffer, at).map_err(|e| IoError::new("read", path, e).to_string())?;
+                &buffer
+            }
+            Place::File { .. } => &buffer[..],
+        };
+        let mut rest = piece;
+        while let Ok((entry, after)) = HintEntry::decode(rest) {
+            walk.entries += 1;
+            show(entry);
+            rest = after;
+        }
+        let whole = &piece[..piece.len() - rest.len()];
+        walk.crc.update(whole);
+        walk.bytes += whole.len() as u64;
+        let is_sound =
+            || left == 0 && walk.entries == head.entries && walk.crc.clone().finalize() == head.crc;
+        match &self.place {
+            Place::File { path, .. } if whole.is_empty() && !is_sound() => {
+                Err(format!("{} is damaged, or of a newer release", path.display()))
+            }
+            _ => Ok(whole.len() as u64),
+        }
     }
 
     /// Reads the sections of these partitions, unchecked.

@@ -73,6 +73,7 @@ pub(crate) fn do_chores(core: &Core) {
     fit_file_limit(core);
     core.active_hints.age();
     core.names.age();
+    core.rounds.age();
     core.files.age_changes();
     core.history.prune(core.merges.is_space_low());
 }

@@ -19,7 +19,6 @@ use crate::core::Core;
 use crate::data_file::{Caching, Stored};
 use crate::error::{ReadError, ScanError};
 use crate::keydir::{Listed, position_of};
-use crate::names::WINDOW_RECORDS_MAX;
 use crate::open::OpenStore;
 use crate::options::Index;
 use crate::ordered::KeyRun;
@@ -86,12 +85,17 @@ pub(crate) enum Needed {
     Values,
 }
 
-/// Returns the entries that a walk by position meets next, also in the partitions after this one.
-fn following(core: &Core, first: Partition, from: u64, listed: Listed) -> Vec<(Partition, Entry)> {
+/// Returns about `most` entries that a walk by position meets next, also in the partitions after this one.
+pub(crate) fn following(
+    core: &Core,
+    (first, from): (Partition, u64),
+    listed: Listed,
+    most: usize,
+) -> Vec<(Partition, Entry)> {
     let mut found = Vec::new();
     for partition in first..PARTITIONS {
         let mut next = Some(if partition == first { from } else { 0 });
-        while let Some(from) = next.filter(|_| found.len() < WINDOW_RECORDS_MAX) {
+        while let Some(from) = next.filter(|_| found.len() < most) {
             let (entries, after) =
                 core.keydir.page(partition, from, FOLLOWING_PER_STEP, POSITION_STEP, listed);
             found.extend(entries.into_iter().map(|entry| (partition, entry)));
@@ -120,7 +124,7 @@ pub(crate) fn keys_page(
     // Keys that share a position are read together.
     let places = entries.chunk_by(|a, b| a.position == b.position).map(|same| (partition, same[0].position));
     let caching = if listed == Listed::Expiring { Caching::Background } else { Caching::Client };
-    let list = || following(core, partition, from, listed);
+    let list = |most| following(core, (partition, from), listed, most);
     let upcoming = Upcoming { list: &list, is_certain: false, needs_flags: needed == Needed::Flags };
     let ahead = ReadAhead::new(core, places.clone(), caching);
     let mut ahead = if needed == Needed::Values { ahead } else { ahead.of_names(upcoming) };
@@ -206,17 +210,25 @@ pub(crate) fn range_page(
         Scope::All => key.clone(),
         Scope::Of(database, placement) => stored_key(database, placement, key).into(),
     };
-    let stored: Vec<Bytes> = keys.iter().map(stored).collect();
-    let place = |key: &Bytes| (partition_of(key), position_of(key));
-    let mut ahead = ReadAhead::new(core, stored.iter().map(place), Caching::Client).with_values(false);
     let mut page = RangePage { keys: Vec::new(), next: keys.last().filter(|_| !merged.is_empty()).cloned() };
-    for (key, stored) in keys.into_iter().zip(&stored) {
-        let live = ahead.read(place(stored), u64::MAX, |entry| !entry.is_tombstone())?;
-        if let Some(Stored { header, .. }) = live.iter().find(|record| record.key() == stored) {
-            page.keys.push(KeyInfo { key, expiry_ms: header.expiry_ms, version: header.version });
-        }
+    for key in keys {
+        let found = version_and_expiry(core, &stored(&key))?;
+        page.keys.extend(found.map(|(version, expiry_ms)| KeyInfo { key, expiry_ms, version }));
     }
     Ok(page)
+}
+
+/// Returns these parts of the record of a key that the ordered index has just listed; `None` if it is gone.
+/// Reads the record only if its position has several keys, or its expiry is not in memory yet.
+fn version_and_expiry(core: &Core, key: &[u8]) -> Result<Option<(Version, u64)>, ReadError> {
+    let (partition, position) = (partition_of(key), position_of(key));
+    if let Some(known) = core.keydir.only_live_key(partition, position) {
+        return Ok(Some(known));
+    }
+    let mut ahead =
+        ReadAhead::new(core, [(partition, position)].into_iter(), Caching::Client).with_values(false);
+    let live = ahead.read((partition, position), u64::MAX, |entry| !entry.is_tombstone())?;
+    Ok(live.iter().find(|record| record.key() == key).map(|it| (it.header.version, it.header.expiry_ms)))
 }
 
 /// Returns the first key after all keys with this prefix, if it exists.

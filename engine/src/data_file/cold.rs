@@ -88,7 +88,8 @@ impl FileTable {
 
     /// Reads and verifies the records at these places, with overlapping requests; `None` where that fails.
     pub(crate) fn read_all(&self, places: &[Location], caching: Caching) -> Vec<Option<Stored>> {
-        let are_direct = matches!(caching, Caching::Background | Caching::Bulk) && self.exceeds_cache();
+        let is_background = matches!(caching, Caching::Background | Caching::Bulk);
+        let are_direct = is_background && self.cacheable_bytes_if_exceeded().is_some();
         let open = |&at: &Location| {
             let file = self.get(at.file)?;
             let content = self.with_content(&file, |content| Ok(Arc::clone(content))).ok()?;
@@ -178,8 +179,9 @@ impl FileTable {
         stretches.iter().map(finish).collect()
     }
 
-    fn exceeds_cache(&self) -> bool {
-        self.bytes() > self.cacheable_bytes.load(Ordering::Relaxed)
+    /// Returns the bytes for which the page cache has room, if the files have more.
+    pub(crate) fn cacheable_bytes_if_exceeded(&self) -> Option<u64> {
+        Some(self.cacheable_bytes.load(Ordering::Relaxed)).filter(|cacheable| self.bytes() > *cacheable)
     }
 
     /// Returns whether this read of a cold record fills the page cache.

@@ -47,6 +47,11 @@ impl Stored {
         Ok(stored)
     }
 
+    /// Returns the record in memory of its own, so that it keeps no larger buffer alive.
+    pub(crate) fn detached(&self) -> Self {
+        Self { header: self.header, bytes: Bytes::copy_from_slice(&self.bytes) }
+    }
+
     pub(crate) fn key(&self) -> &[u8] {
         self.bytes.get(self.key_range()).unwrap_or_default()
     }

@@ -47,6 +47,7 @@ struct State {
     moments: Option<Vec<Moment>>,
     /// The files and offsets that were loaded since the last eviction. `None`: all is cached.
     cached: Option<BTreeSet<(NodeId, u64)>>,
+    read_watcher: Option<Arc<dyn Fn(bool) + Send + Sync>>,
 }
 
 /// An open file.
@@ -105,6 +106,12 @@ impl FaultyFileSystem {
     /// Empties its page cache: from now on a stretch counts as cached only after [`FileHandle::load`].
     pub fn evict(&self) {
         self.0.lock().cached = Some(BTreeSet::new());
+    }
+
+    /// Calls a function before each read from now on, with whether its bytes are cached.
+    #[doc(hidden)]
+    pub fn watch_reads(&self, watcher: impl Fn(bool) + Send + Sync + 'static) {
+        self.0.lock().read_watcher = Some(Arc::new(watcher));
     }
 
     /// Starts to record an image before each call that changes something, for [`FaultyFileSystem::moments`].

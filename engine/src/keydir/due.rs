@@ -24,6 +24,14 @@ impl Keydir {
         next
     }
 
+    /// Returns the version and the expiry of the live key at a position, if memory has both for certain.
+    pub(crate) fn only_live_key(&self, partition: Partition, position: u64) -> Option<(Version, u64)> {
+        let slice = self.slice(partition).lock();
+        let mut entries = slice.tables.at(position);
+        let entry = entries.next().filter(|entry| !entry.is_tombstone() && entries.next().is_none())?;
+        Some((entry.version(), if entry.expires() { slice.timers.expiry_of(position)? } else { 0 }))
+    }
+
     /// Returns the number of a partition's undated timers.
     pub(crate) fn undated(&self, partition: Partition) -> usize {
         self.slice(partition).lock().timers.undated()

@@ -84,7 +84,7 @@ fn one_search_serves_many_pages_and_a_reader_that_keeps_up_needs_none() {
     }
     behind.assert_equal(&store, partition);
     assert_eq!((behind.searches, abreast.searches), (4, 1));
-    assert!(store.0.keydir.following(partition, FIRST + KEYS - 100).is_none(), "a read run is dropped");
+    assert!(store.0.keydir.following(partition, FIRST + KEYS - 100, 1).is_none(), "a read run is dropped");
 }
 
 #[test]

@@ -122,7 +122,8 @@ impl ChangesSearch {
 
 impl Keydir {
     /// Returns the next entries after a version, in bounded time; `None`: a search must find them first.
-    pub(crate) fn following(&self, partition: Partition, after: Version) -> Option<Following> {
+    /// `wanted`: the caller needs only so many.
+    pub(crate) fn following(&self, partition: Partition, after: Version, wanted: usize) -> Option<Following> {
         let slice = self.slice(partition).lock();
         let highest = slice.stats.highest_version;
         if highest <= after {
@@ -136,13 +137,19 @@ impl Keydir {
         let newer = slice.tables.entries().filter(|entry| entry.version() > after);
         let mut entries: Vec<Listed> = newer.map(|entry| (entry.version(), entry.position)).collect();
         drop(slice);
+        let mut continues_after = None;
+        if (1..entries.len()).contains(&wanted) {
+            let (last, all) = (entries.select_nth_unstable(wanted - 1).1.0, entries.len());
+            entries.retain(|(version, _)| *version <= last);
+            continues_after = (entries.len() < all).then_some(last);
+        }
         entries.sort_unstable();
-        Some(Following { entries, continues_after: None })
+        Some(Following { entries, continues_after })
     }
 
     /// Returns the next entries after a version; searches for them if necessary.
-    pub(crate) fn search_following(&self, partition: Partition, after: Version) -> Following {
-        self.following(partition, after).unwrap_or_else(|| {
+    pub(crate) fn search_following(&self, partition: Partition, after: Version, wanted: usize) -> Following {
+        self.following(partition, after, wanted).unwrap_or_else(|| {
             let mut search = self.begin_search(partition, after);
             while !self.search_step(&mut search) {}
             // From the search itself: a publication out of order may drop the run at any time.

@@ -98,6 +98,14 @@ impl Timers {
         }
     }
 
+    /// Returns the expiry of the one expiring key at a position; `None` if it must be read from disk.
+    pub(crate) fn expiry_of(&self, position: u64) -> Option<u64> {
+        let (_, block) = self.blocks.range(..=position).next_back()?;
+        let due_ms = block.timers.get(block.find(position).ok()?)?.due_ms;
+        // 0 is the time of a record whose header could not be read.
+        (!self.shared.contains_key(&position) && (1..UNDATED - 1).contains(&due_ms)).then_some(due_ms)
+    }
+
     /// Returns the number of the undated timers.
     pub(crate) fn undated(&self) -> usize {
         self.undated

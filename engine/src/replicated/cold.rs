@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::Store;
-use crate::cold::{Loaded, Loader, ReadAhead};
+use crate::cold::{Loaded, Loader, Portion, ReadAhead, next_round};
 use crate::data_file::Caching;
 use crate::error::ReadError;
 use crate::keydir::{Found, position_of};
-use crate::record::Record;
+use crate::record::{Record, Version};
 use crate::slots::{Partition, partition_of};
 use crate::spaces::space_of;
 use crate::table::Entry;
@@ -138,6 +138,20 @@ impl Store {
             }
         }
         Ok((records, positions.len()))
+    }
+
+    /// Returns whether the data files are larger than [`Store::set_cacheable_bytes`] allows.
+    #[doc(hidden)]
+    pub fn exceeds_cache(&self) -> bool {
+        self.0.files.cacheable_bytes_if_exceeded().is_some()
+    }
+
+    /// Prepares the next round of a reader of changes that has these partitions up to these versions, and
+    /// returns the part of each. Its pages then need few disk requests. Returns `None` if the store fits into
+    /// the page cache, so that any order of pages is as good. Blocks.
+    #[doc(hidden)]
+    pub fn next_round(&self, asked: &[(Partition, Version)]) -> Option<Vec<Portion>> {
+        next_round(&self.0, asked)
     }
 
     /// Sets the size of the data files above which copies, changes and searches for expired keys read cold

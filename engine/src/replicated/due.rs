@@ -12,7 +12,6 @@ use crate::data_file::Caching;
 use crate::error::ReadError;
 pub use crate::keydir::DueCursor;
 use crate::keydir::Listed;
-use crate::names::WINDOW_RECORDS_MAX;
 use crate::scan::{self, KeyInfo, KeysPage};
 use crate::slots::{PARTITIONS, Partition};
 use crate::table::Entry;
@@ -63,7 +62,7 @@ impl Store {
         let mut positions = Vec::new();
         let next = keydir.due_step(partition, until_ms, from, limit, |timer| positions.push(timer.position));
         let places = positions.iter().map(|position| (partition, *position));
-        let list = || self.due_soon(partition, until_ms, from, limit);
+        let list = |wanted| self.due_soon(partition, until_ms, from, (limit, wanted));
         let upcoming = Upcoming { list: &list, is_certain: true, needs_flags: false };
         let mut ahead = ReadAhead::new(&self.0, places.clone(), Caching::Background).of_names(upcoming);
         let mut keys = Vec::with_capacity(positions.len());
@@ -89,26 +88,29 @@ impl Store {
         DuePage { keys, next }
     }
 
-    /// Returns the entries that the next pages of this partition and the others are likely to list.
+    /// Returns about `wanted` entries that the next pages of this partition and the others are likely to list.
     fn due_soon(
         &self,
         first: Partition,
         until_ms: u64,
         from: DueCursor,
-        limit: usize,
+        (limit, wanted): (usize, usize),
     ) -> Vec<(Partition, Entry)> {
-        let (keydir, mut found) = (&self.0.keydir, Vec::new());
+        let keydir = &self.0.keydir;
+        let mut found = Vec::new();
         let expiring =
             (first..PARTITIONS).chain(0..first).filter(|it| self.partition_stats(*it).expiring_keys > 0);
         let partitions = Vec::from_iter(expiring);
-        let share = WINDOW_RECORDS_MAX / partitions.len().max(1);
+        let share = wanted / partitions.len().max(1);
         for partition in partitions {
-            let (mut next, mut positions) =
-                (Some(if partition == first { from } else { DueCursor::default() }), Vec::new());
+            let mut next = Some(if partition == first { from } else { DueCursor::default() });
+            let mut positions = Vec::new();
             // The searches of the partitions take turns, page by page.
-            let (most, soon_ms) = (share.max(limit), until_ms.saturating_add(SOON_MS));
+            let most = share.max(limit);
+            let soon_ms = until_ms.saturating_add(SOON_MS);
             while let Some(from) = next.filter(|_| positions.len() < most) {
-                let (step, before) = ((most - positions.len()).min(COUNTED_PER_STEP), positions.len());
+                let before = positions.len();
+                let step = (most - before).min(COUNTED_PER_STEP);
                 next = keydir.due_step(partition, soon_ms, from, step, |timer| {
                     if timer.due_ms <= until_ms || positions.len() < share {
                         positions.push(timer.position);
@@ -122,7 +124,7 @@ impl Store {
                     entries.as_slice().iter().filter(|it| it.expires()).map(|entry| (partition, *entry)),
                 );
             }
-            if found.len() >= WINDOW_RECORDS_MAX {
+            if found.len() >= wanted {
                 break;
             }
         }

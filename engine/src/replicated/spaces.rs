@@ -2,11 +2,15 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
+
 use super::Store;
+use crate::cold::{ReadAhead, Upcoming};
+use crate::data_file::Caching;
 use crate::error::{ReadError, ScanError};
 use crate::keydir::{Listed, position_of};
 use crate::record::{Record, Version};
-use crate::scan::{self, KeysPage, Needed, RangePage, Scope};
+use crate::scan::{self, KeyInfo, KeysPage, Needed, RangePage, Scope};
 use crate::slots::{Partition, all_partitions, partition_of};
 use crate::spaces::{Database, Placement, Space, space_of};
 use crate::stats::SpaceStats;
@@ -102,6 +106,24 @@ impl Store {
             expires: entry.expires(),
         };
         (entries.iter().map(live).collect(), next)
+    }
+
+    /// Returns the keys of those of these entries that are neither damaged nor replaced. They are of a walk
+    /// through [`Store::live_entries`] of this space, so the keys of cold records may come from hints. Blocks.
+    #[doc(hidden)]
+    pub fn keys_of(&self, partition: Partition, space: Space, entries: &[LiveEntry]) -> Vec<Option<KeyInfo>> {
+        let from = entries.first().map_or(0, |entry| entry.position);
+        let list = |most| scan::following(&self.0, (partition, from), Listed::Of(space), most);
+        let upcoming = Upcoming { list: &list, is_certain: false, needs_flags: false };
+        let places = entries.iter().map(|entry| (partition, entry.position));
+        let mut ahead = ReadAhead::new(&self.0, places, Caching::Background).of_names(upcoming);
+        let key_of = |live: &LiveEntry| {
+            let is_meant = |entry: &Entry| entry.version() == live.version && !entry.is_tombstone();
+            let stored = ahead.read((partition, live.position), u64::MAX, is_meant).ok()?.pop()?;
+            let key = Bytes::copy_from_slice(stored.key());
+            Some(KeyInfo { key, expiry_ms: stored.header.expiry_ms, version: live.version })
+        };
+        entries.iter().map(key_of).collect()
     }
 
     /// Returns whether the newest published record of a key is a value, damaged or not. Reads no disk, so

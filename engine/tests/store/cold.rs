@@ -1,16 +1,18 @@
 //! Records outside the page cache: who reads them, and what that leaves in the cache.
 
+use std::ops::Bound;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use caskade_engine::cold::{Loaded, Loader, if_cached};
+use caskade_engine::options::Index;
 use caskade_engine::replicated::{DueCursor, Store, position_of};
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::{all_partitions, partition_of};
 use caskade_engine::spaces::Space;
 use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall};
-use caskade_engine::{Options, Record};
+use caskade_engine::{Options, Record, SyncPolicy};
 
 /// Returns records of one partition, whose values have these lengths.
 fn records(round: u64, lengths: impl IntoIterator<Item = usize>) -> Vec<Record> {
@@ -31,7 +33,10 @@ fn options(path: impl AsRef<Path>) -> Options {
 }
 
 fn open(disk: &FaultyFileSystem) -> Store {
-    Store::open_on(Arc::new(disk.clone()), options("/store")).unwrap().0
+    let mut options = options("/store");
+    // Each sync of this disk copies the whole file.
+    options.sync = SyncPolicy::Never;
+    Store::open_on(Arc::new(disk.clone()), options).unwrap().0
 }
 
 /// Opens a store on real files, which are outside the page cache unless their file system is in memory.
@@ -297,6 +302,46 @@ fn walks_need_one_call_for_many_cold_keys_with_hints_and_without() {
             assert!((1..=300).contains(&calls), "{kind} of '{tag}', hints: {has_hints}: {calls} calls");
         }
     }
+}
+
+#[test]
+fn walks_through_a_huge_partition_read_its_hints_for_a_window_that_grows_with_the_store() {
+    // The hints are too long for a usual window.
+    const KEYS: u64 = 100_000;
+    let disk = FaultyFileSystem::new();
+    let store = open(&disk);
+    let record = |number: u64| Record {
+        key: format!("{{tag}}{number:020}").into(),
+        version: number + 1,
+        expiry_ms: 1 + number * 7919 % KEYS,
+        user_flags: 0,
+        value: Some(vec![0; 200].into()),
+    };
+    let all = Vec::from_iter((0..KEYS).map(record));
+    all.chunks(100).for_each(|batch| store.apply(batch.to_vec()).unwrap());
+    store.write_all_hints().unwrap();
+    for kind in ["scan", "due"] {
+        disk.evict();
+        let before = disk.calls();
+        assert!(walk(&store, kind, || ()) == names_of(&all, kind), "{kind}");
+        let calls = disk.calls() - before;
+        assert!(calls < KEYS / 20, "{kind}: {calls} calls");
+    }
+}
+
+#[test]
+fn range_of_keys_reads_no_record() {
+    let disk = FaultyFileSystem::new();
+    let mut options = options("/store");
+    options.index = Index::Ordered;
+    let store = Store::open_on(Arc::new(disk.clone()), options).unwrap().0;
+    let mut all = records(1, [10; 10]);
+    (0..).zip(&mut all).for_each(|(number, record)| record.expiry_ms = number % 3 * 1000);
+    store.apply(all.clone()).unwrap();
+    disk.evict();
+    let before = disk.calls();
+    let page = store.range_page(None, Bound::Unbounded, Bound::Unbounded, 100).unwrap();
+    assert_eq!((page.keys, disk.calls()), (names_of(&all, "range"), before));
 }
 
 #[test]

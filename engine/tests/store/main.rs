@@ -18,6 +18,7 @@ mod model;
 mod operations;
 mod past;
 mod releases;
+mod rounds;
 mod scan;
 mod snapshot;
 mod spaces;

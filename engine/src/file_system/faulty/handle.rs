@@ -80,6 +80,8 @@ impl Handle {
 
 impl FileHandle for Handle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let watcher = self.file_system.0.lock().read_watcher.clone();
+        watcher.inspect(|watcher| watcher(self.is_cached(offset, buffer.len())));
         self.call(FileCall::Read, |state| {
             let wanted = state.control.transfer(buffer.len());
             let content = state.tree.content(self.node)?;

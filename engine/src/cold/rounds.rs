@@ -1,0 +1,205 @@
+//! Lets a reader take the changes of many partitions in *rounds*, each from few stretches of the files.
+//!
+//! A partition has a thousandth of each file, so a reader of one partition after the other needs a request
+//! for each record. But the files have the records of a partition mostly in the order of their versions. So
+//! the next changes of all partitions lie together, as long as no partition runs ahead of the others.
+//!
+//! Invariant: a round only advises. Its reader gets pages like any other, and a record of the round counts
+//! only for exactly the entry of the keydir for which it was read.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::stretches::{STRETCH_BYTES_MAX, place_of, read_dense};
+use crate::core::Core;
+use crate::data_file::{FileSlot, Stored};
+use crate::names::IDLE_ROUNDS_MAX;
+use crate::record::Version;
+use crate::slots::Partition;
+use crate::table::Entry;
+
+/// Upper bound of the memory of one round.
+const ROUND_BYTES_MAX: u64 = 64 << 20;
+/// Its lower bound.
+const ROUND_BYTES_MIN: u64 = 4 << 20;
+/// Cacheable bytes for each byte of a round.
+const CACHEABLE_PER_BYTE: u64 = 16;
+/// Memory of a kept record beside its bytes.
+const RECORD_OVERHEAD_BYTES: u64 = 160;
+/// Upper bound of the rounds in memory, and so of the readers that do not hinder each other.
+const ROUNDS_MAX: usize = 2;
+/// Upper bound of the areas of one round: about a second of a cloud volume.
+const AREAS_MAX: usize = 512;
+/// Lower bound of the changes that are listed of a partition, for one whose records lie side by side.
+const LISTED_MIN: u64 = 64;
+/// Factor by which an area may have fewer listed records than a usual one, and still be read for its own sake.
+const SPARSE_FACTOR: usize = 4;
+/// Time after which the listing ends, and again the reading, because a client waits.
+const STAGE_MAX: Duration = Duration::from_secs(3);
+
+/// The part of one partition in a round.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Portion {
+    /// Number of the changes that the reader should take now.
+    pub changes: u64,
+    /// The highest version of the partition.
+    pub newest: Version,
+    /// Number of all its records, tombstones included.
+    pub records: u64,
+}
+
+/// The records that were read for one round.
+#[derive(Debug)]
+struct Round {
+    /// By their places in the files.
+    records: Vec<(Entry, Stored)>,
+    /// A partition, and the version up to which the round has its changes. A reader that has got there is
+    /// the one of this round, or has passed it.
+    end: (Partition, Version),
+}
+
+/// The rounds of a store.
+#[derive(Debug, Default)]
+pub(crate) struct Rounds {
+    /// The newest last, and the rounds of the engine's thread since their last use.
+    kept: Mutex<(Vec<Round>, u32)>,
+    /// Held while a round is made, so that the memory does not grow with the number of readers.
+    making: Mutex<()>,
+}
+
+impl Rounds {
+    /// Takes the entries whose records were read out of `cold`, and returns these records.
+    pub(super) fn take_known(&self, cold: &mut Vec<Entry>) -> Vec<(Entry, Stored)> {
+        let (rounds, idle_rounds) = &mut *self.kept.lock();
+        let mut known = Vec::new();
+        for Round { records, .. } in rounds.iter() {
+            cold.retain(|entry| {
+                let place = records.binary_search_by_key(&place_of(entry), |(it, _)| place_of(it));
+                let same = place.ok().and_then(|at| records.get(at)).filter(|(it, _)| it == entry);
+                same.map(|found| known.push(found.clone())).is_none()
+            });
+        }
+        if !known.is_empty() {
+            *idle_rounds = 0;
+        }
+        known
+    }
+
+    /// Frees the last round of the reader that is at these versions, or else the oldest if there is no room.
+    fn make_room(&self, asked: &[(Partition, Version)]) {
+        let rounds = &mut self.kept.lock().0;
+        let own = rounds.iter().position(|round| asked.contains(&round.end));
+        if let Some(place) = own.or((rounds.len() >= ROUNDS_MAX).then_some(0)) {
+            rounds.remove(place);
+        }
+    }
+
+    /// Counts a round of the engine's thread, and frees rounds that nobody reads any more.
+    pub(crate) fn age(&self) {
+        let (rounds, idle_rounds) = &mut *self.kept.lock();
+        *idle_rounds = idle_rounds.saturating_add(1);
+        if *idle_rounds > IDLE_ROUNDS_MAX {
+            rounds.clear();
+        }
+    }
+}
+
+/// Chooses the next round of a reader that has these partitions up to these versions, and reads its cold
+/// records. Returns `None` if the store fits into the page cache. Blocks.
+pub(crate) fn next_round(core: &Core, asked: &[(Partition, Version)]) -> Option<Vec<Portion>> {
+    let cacheable = core.files.cacheable_bytes_if_exceeded()?;
+    let is_short = core.merges.memory_short.load(Ordering::Relaxed);
+    let bytes = match core.directory.file_system().models_cache() {
+        // The small stores of tests need several rounds, too.
+        true => cacheable.max(1),
+        false if is_short => ROUND_BYTES_MIN,
+        false => (cacheable / CACHEABLE_PER_BYTE).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX),
+    };
+    let _making = core.rounds.making.lock();
+    core.rounds.make_room(asked);
+    let mut portions = Vec::from_iter(asked.iter().map(|(partition, _)| {
+        let stats = core.keydir.stats(*partition);
+        Portion { changes: 0, newest: stats.highest_version, records: stats.live_keys + stats.tombstones }
+    }));
+    // The searches that it has ended are kept, so the reader's next call gets further.
+    let Some(mut listed) = list(core, asked, &portions, bytes) else { return Some(portions) };
+    let (counts, mut end) = (choose(&listed, bytes), None);
+    for (((portion, entries), count), (partition, _)) in
+        portions.iter_mut().zip(&mut listed).zip(counts).zip(asked)
+    {
+        // A page shows the reader that nothing is left, or leads it past records that were replaced.
+        portion.changes = if entries.is_empty() { LISTED_MIN } else { count as u64 };
+        entries.truncate(count);
+        end = entries.last().map(|last| (*partition, last.version())).or(end);
+    }
+    if let Some(end) = end {
+        let mut entries = Vec::from_iter(listed.into_iter().flatten());
+        entries.sort_unstable_by_key(place_of);
+        let round = Round { records: read_dense(core, &entries, in_time(core)), end };
+        let (rounds, idle_rounds) = &mut *core.rounds.kept.lock();
+        rounds.push(round);
+        *idle_rounds = 0;
+    }
+    Some(portions)
+}
+
+/// Returns a function that tells whether a stage that begins now may continue.
+fn in_time(core: &Core) -> impl Fn() -> bool {
+    let (is_model, began) = (core.directory.file_system().models_cache(), Instant::now());
+    move || is_model || began.elapsed() < STAGE_MAX
+}
+
+/// Returns the next changes of each partition, for about two rounds; `None` if the time is over.
+fn list(
+    core: &Core,
+    asked: &[(Partition, Version)],
+    portions: &[Portion],
+    round_bytes: u64,
+) -> Option<Vec<Vec<Entry>>> {
+    let records = portions.iter().map(|portion| portion.records).sum::<u64>().max(1);
+    let bytes: u64 = asked.iter().map(|(partition, _)| core.keydir.stats(*partition).live_bytes).sum();
+    let (wanted, continues) = (2 * round_bytes / (bytes / records + RECORD_OVERHEAD_BYTES), in_time(core));
+    let entries_of = |(&(partition, after), portion): (&(Partition, Version), &Portion)| {
+        let most = (wanted * portion.records / records).max(LISTED_MIN) as usize;
+        let following = continues().then(|| core.keydir.search_following(partition, after, most))?;
+        let entry = |(version, position)| core.keydir.version_at(partition, position, version).1;
+        Some(following.entries.into_iter().filter_map(entry).take(most).collect())
+    };
+    asked.iter().zip(portions).map(entries_of).collect()
+}
+
+/// A listed change: the *area* of the files that has it, its list, and its place there.
+type Change = ((FileSlot, u32), u32, u32);
+
+/// Returns how many of the first entries of each list make a round of at most about `bytes_max`.
+///
+/// It takes the areas whose records come soonest in their lists, and with each record those before it. An
+/// area with few listed records is passed over: a partition that is ahead then waits for the others.
+fn choose(listed: &[Vec<Entry>], bytes_max: u64) -> Vec<usize> {
+    let mut changes = Vec::<Change>::new();
+    for (list, entries) in (0..).zip(listed) {
+        let area = |entry: &Entry| (entry.location().file, entry.location().offset / STRETCH_BYTES_MAX);
+        changes.extend((0..).zip(entries).map(|(place, entry)| (area(entry), list, place)));
+    }
+    changes.sort_unstable();
+    let mut areas = Vec::from_iter(changes.chunk_by(|a, b| a.0 == b.0));
+    // Half of the changes are in areas that have at least so many.
+    areas.sort_by_key(|area| area.len());
+    let mut sizes = areas.iter().flat_map(|area| std::iter::repeat_n(area.len(), area.len()));
+    let usual = sizes.nth(changes.len() / 2).unwrap_or(0);
+    areas.retain(|area| area.len() * SPARSE_FACTOR >= usual);
+    let lateness = |&(_, list, place): &Change| ((place as usize) << 16) / listed[list as usize].len();
+    areas.sort_by_cached_key(|area| area.iter().map(lateness).sum::<usize>() / area.len());
+
+    let (mut counts, mut bytes) = (vec![0; listed.len()], 0);
+    for &(_, list, place) in areas.into_iter().take(AREAS_MAX).flatten() {
+        let count = &mut counts[list as usize];
+        while *count <= place as usize && bytes < bytes_max {
+            bytes += u64::from(listed[list as usize][*count].location().len) + RECORD_OVERHEAD_BYTES;
+            *count += 1;
+        }
+    }
+    counts
+}
