@@ -5,9 +5,8 @@
 //! any error again.
 
 mod loader;
-mod name_sources;
 mod rounds;
-mod stretches;
+mod windows;
 
 use std::cell::Cell;
 use std::io;
@@ -15,14 +14,15 @@ use std::io;
 use smallvec::SmallVec;
 
 pub use self::loader::{Loader, suits_loader};
-pub(crate) use self::name_sources::{Filling, Upcoming};
 #[doc(hidden)]
 pub use self::rounds::Portion;
-pub(crate) use self::rounds::{Rounds, next_round};
-use crate::core::{Core, is_meant};
+pub(crate) use self::rounds::next_round;
+pub(crate) use self::windows::Upcoming;
+use crate::core::Core;
 use crate::data_file::{Caching, Stored};
 use crate::error::{IoError, ReadError};
 use crate::slots::Partition;
+use crate::stretches::{self, is_meant};
 use crate::table::Entry;
 
 /// Upper bound of the records that a walk reads ahead.
@@ -134,7 +134,8 @@ impl<'a, I: Iterator<Item = (Partition, u64)> + Clone> ReadAhead<'a, I> {
     }
 
     fn examine(&mut self, bytes_max: u64) -> Result<(), ReadError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         self.core.keydir.prefetch_entries(self.places.clone().take(AHEAD_RECORDS_MAX));
         for (partition, position) in self.places.by_ref().take(AHEAD_RECORDS_MAX) {
             self.examined += 1;
@@ -161,15 +162,15 @@ impl<'a, I: Iterator<Item = (Partition, u64)> + Clone> ReadAhead<'a, I> {
             );
         }
         if let Some(upcoming) = &self.upcoming {
-            name_sources::read_ahead(self.core, cold.len(), upcoming);
+            windows::read_ahead(self.core, cold.len(), upcoming);
             self.take_known(&mut cold);
         }
         cold.retain(|it| self.needs_values || it.location().len <= crate::data_file::PIECE_BYTES);
         let caching = self.caching.unwrap_or_else(|| self.core.files.caching_of_changes(cold.len()));
         if self.caching.is_none() && self.core.files.cacheable_bytes_if_exceeded().is_some() {
-            // The changes of a partition lie side by side after a restore, and in a database that is together.
+            // The changes of a partition lie side by side after a restore, and if a database is together.
             cold.sort_unstable_by_key(stretches::place_of);
-            self.loaded.0.extend(stretches::read_dense(self.core, &cold, || true));
+            self.loaded.0.extend(stretches::read_dense(&self.core.files, &cold, || true));
             self.loaded.0.sort_by_key(|(entry, _)| entry.position);
             cold.retain(|entry| self.loaded.get(entry).is_none());
         }

@@ -28,6 +28,7 @@ use crate::record::{InventoryEntry, Record, Version};
 use crate::slots::{Partition, all_partitions, partition_of};
 use crate::spaces::space_of;
 use crate::stats::{DataFileStats, EngineStats};
+use crate::stretches::is_meant;
 use crate::stripes::Embedded;
 use crate::table::Entry;
 
@@ -46,7 +47,7 @@ pub(crate) struct Core {
     pub(crate) history: Arc<History>,
     pub(crate) active_hints: ActiveHints,
     pub(crate) names: Names,
-    pub(crate) rounds: crate::cold::Rounds,
+    pub(crate) rounds: crate::rounds::Rounds,
     /// Whether an owner assigns versions, judges expiry and declares partitions clean; otherwise the store
     /// does all of this itself.
     pub(crate) replicated: bool,
@@ -366,11 +367,6 @@ impl Core {
         }
         found
     }
-}
-
-/// Returns whether a record is the one that an entry means.
-pub(crate) fn is_meant(entry: &Entry, stored: &Stored) -> bool {
-    stored.header.version == entry.version() && position_of(stored.key()) == entry.position
 }
 
 #[cfg(test)]

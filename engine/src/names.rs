@@ -7,12 +7,17 @@
 //! Invariant: a name counts only for exactly the entry of the keydir for which it was read, and has passed a
 //! checksum. Reading ahead fails silently: the walk then reads the record itself.
 
+mod filling;
+mod part;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::cold::Filling;
+pub(crate) use self::filling::Filling;
+pub(crate) use self::part::Sources;
 use crate::data_file::{FileSlot, Stored};
 use crate::table::Entry;
 
@@ -83,11 +88,17 @@ pub(crate) struct Paid {
 pub(crate) struct Names {
     /// The newest last, and the rounds since their last use.
     windows: Mutex<(VecDeque<Window>, u32)>,
+    /// Whether there is a window, so that removals need no lock to find that there is none.
+    has_windows: AtomicBool,
     /// Held while a window is filled, so that other walks wait for it instead of reading its records.
     pub(crate) paid: Mutex<Paid>,
 }
 
 impl Names {
+    pub(crate) fn has_windows(&self) -> bool {
+        self.has_windows.load(Ordering::Relaxed)
+    }
+
     /// Takes the entries whose names are known out of `cold`, and returns their records without values.
     pub(crate) fn take_known(&self, cold: &mut Vec<Entry>, needs_flags: bool) -> Vec<(Entry, Stored)> {
         let (windows, idle_rounds) = &mut *self.windows.lock();
@@ -107,6 +118,7 @@ impl Names {
     pub(crate) fn begin_window(&self, has_flags: bool) {
         let (windows, idle_rounds) = &mut *self.windows.lock();
         windows.drain(..(windows.len() + 1).saturating_sub(WINDOWS_MAX));
+        self.has_windows.store(true, Ordering::Relaxed);
         windows.push_back(Window { has_flags, ..Window::default() });
         *idle_rounds = 0;
     }
@@ -130,6 +142,7 @@ impl Names {
         *idle_rounds = idle_rounds.saturating_add(1);
         if *idle_rounds > IDLE_ROUNDS_MAX {
             windows.clear();
+            self.has_windows.store(false, Ordering::Relaxed);
             paid.filling = None;
         }
     }

@@ -83,7 +83,7 @@ pub(crate) fn open(
         history,
         active_hints: ActiveHints::default(),
         names: crate::names::Names::default(),
-        rounds: crate::cold::Rounds::default(),
+        rounds: crate::rounds::Rounds::default(),
         replicated,
         options,
         directory,

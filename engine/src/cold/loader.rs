@@ -4,8 +4,8 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
 use super::Loaded;
-use crate::core::is_meant;
 use crate::data_file::{FileTable, LARGE_BYTES, RecordReads};
+use crate::stretches::is_meant;
 use crate::table::Entry;
 
 /// Returns whether a record of this length is short enough that its load does not hold up a thread.

@@ -4,20 +4,17 @@
 //! for each record. But the files have the records of a partition mostly in the order of their versions. So
 //! the next changes of all partitions lie together, as long as no partition runs ahead of the others.
 //!
-//! Invariant: a round only advises. Its reader gets pages like any other, and a record of the round counts
-//! only for exactly the entry of the keydir for which it was read.
+//! Invariant: a round only advises. Its reader gets pages like any other.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
-use super::stretches::{STRETCH_BYTES_MAX, place_of, read_dense};
 use crate::core::Core;
-use crate::data_file::{FileSlot, Stored};
-use crate::names::IDLE_ROUNDS_MAX;
+use crate::data_file::FileSlot;
 use crate::record::Version;
+use crate::rounds::Round;
 use crate::slots::Partition;
+use crate::stretches::{STRETCH_BYTES_MAX, place_of, read_dense};
 use crate::table::Entry;
 
 /// Upper bound of the memory of one round.
@@ -28,18 +25,17 @@ const ROUND_BYTES_MIN: u64 = 4 << 20;
 const CACHEABLE_PER_BYTE: u64 = 16;
 /// Memory of a kept record beside its bytes.
 const RECORD_OVERHEAD_BYTES: u64 = 160;
-/// Upper bound of the rounds in memory, and so of the readers that do not hinder each other.
-const ROUNDS_MAX: usize = 2;
 /// Upper bound of the areas of one round: about a second of a cloud volume.
 const AREAS_MAX: usize = 512;
 /// Lower bound of the changes that are listed of a partition, for one whose records lie side by side.
 const LISTED_MIN: u64 = 64;
-/// Factor by which an area may have fewer listed records than a usual one, and still be read for its own sake.
+/// Factor by which an area may have fewer listed records than a usual one, and still be chosen.
 const SPARSE_FACTOR: usize = 4;
 /// Time after which the listing ends, and again the reading, because a client waits.
 const STAGE_MAX: Duration = Duration::from_secs(3);
 
 /// The part of one partition in a round.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Portion {
     /// Number of the changes that the reader should take now.
@@ -48,62 +44,6 @@ pub struct Portion {
     pub newest: Version,
     /// Number of all its records, tombstones included.
     pub records: u64,
-}
-
-/// The records that were read for one round.
-#[derive(Debug)]
-struct Round {
-    /// By their places in the files.
-    records: Vec<(Entry, Stored)>,
-    /// A partition, and the version up to which the round has its changes. A reader that has got there is
-    /// the one of this round, or has passed it.
-    end: (Partition, Version),
-}
-
-/// The rounds of a store.
-#[derive(Debug, Default)]
-pub(crate) struct Rounds {
-    /// The newest last, and the rounds of the engine's thread since their last use.
-    kept: Mutex<(Vec<Round>, u32)>,
-    /// Held while a round is made, so that the memory does not grow with the number of readers.
-    making: Mutex<()>,
-}
-
-impl Rounds {
-    /// Takes the entries whose records were read out of `cold`, and returns these records.
-    pub(super) fn take_known(&self, cold: &mut Vec<Entry>) -> Vec<(Entry, Stored)> {
-        let (rounds, idle_rounds) = &mut *self.kept.lock();
-        let mut known = Vec::new();
-        for Round { records, .. } in rounds.iter() {
-            cold.retain(|entry| {
-                let place = records.binary_search_by_key(&place_of(entry), |(it, _)| place_of(it));
-                let same = place.ok().and_then(|at| records.get(at)).filter(|(it, _)| it == entry);
-                same.map(|found| known.push(found.clone())).is_none()
-            });
-        }
-        if !known.is_empty() {
-            *idle_rounds = 0;
-        }
-        known
-    }
-
-    /// Frees the last round of the reader that is at these versions, or else the oldest if there is no room.
-    fn make_room(&self, asked: &[(Partition, Version)]) {
-        let rounds = &mut self.kept.lock().0;
-        let own = rounds.iter().position(|round| asked.contains(&round.end));
-        if let Some(place) = own.or((rounds.len() >= ROUNDS_MAX).then_some(0)) {
-            rounds.remove(place);
-        }
-    }
-
-    /// Counts a round of the engine's thread, and frees rounds that nobody reads any more.
-    pub(crate) fn age(&self) {
-        let (rounds, idle_rounds) = &mut *self.kept.lock();
-        *idle_rounds = idle_rounds.saturating_add(1);
-        if *idle_rounds > IDLE_ROUNDS_MAX {
-            rounds.clear();
-        }
-    }
 }
 
 /// Chooses the next round of a reader that has these partitions up to these versions, and reads its cold
@@ -125,7 +65,8 @@ pub(crate) fn next_round(core: &Core, asked: &[(Partition, Version)]) -> Option<
     }));
     // The searches that it has ended are kept, so the reader's next call gets further.
     let Some(mut listed) = list(core, asked, &portions, bytes) else { return Some(portions) };
-    let (counts, mut end) = (choose(&listed, bytes), None);
+    let counts = choose(&listed, bytes);
+    let mut end = None;
     for (((portion, entries), count), (partition, _)) in
         portions.iter_mut().zip(&mut listed).zip(counts).zip(asked)
     {
@@ -137,10 +78,7 @@ pub(crate) fn next_round(core: &Core, asked: &[(Partition, Version)]) -> Option<
     if let Some(end) = end {
         let mut entries = Vec::from_iter(listed.into_iter().flatten());
         entries.sort_unstable_by_key(place_of);
-        let round = Round { records: read_dense(core, &entries, in_time(core)), end };
-        let (rounds, idle_rounds) = &mut *core.rounds.kept.lock();
-        rounds.push(round);
-        *idle_rounds = 0;
+        core.rounds.keep(Round { records: read_dense(&core.files, &entries, in_time(core)), end });
     }
     Some(portions)
 }
@@ -160,7 +98,8 @@ fn list(
 ) -> Option<Vec<Vec<Entry>>> {
     let records = portions.iter().map(|portion| portion.records).sum::<u64>().max(1);
     let bytes: u64 = asked.iter().map(|(partition, _)| core.keydir.stats(*partition).live_bytes).sum();
-    let (wanted, continues) = (2 * round_bytes / (bytes / records + RECORD_OVERHEAD_BYTES), in_time(core));
+    let wanted = 2 * round_bytes / (bytes / records + RECORD_OVERHEAD_BYTES);
+    let continues = in_time(core);
     let entries_of = |(&(partition, after), portion): (&(Partition, Version), &Portion)| {
         let most = (wanted * portion.records / records).max(LISTED_MIN) as usize;
         let following = continues().then(|| core.keydir.search_following(partition, after, most))?;
@@ -193,7 +132,8 @@ fn choose(listed: &[Vec<Entry>], bytes_max: u64) -> Vec<usize> {
     let lateness = |&(_, list, place): &Change| ((place as usize) << 16) / listed[list as usize].len();
     areas.sort_by_cached_key(|area| area.iter().map(lateness).sum::<usize>() / area.len());
 
-    let (mut counts, mut bytes) = (vec![0; listed.len()], 0);
+    let mut counts = vec![0; listed.len()];
+    let mut bytes = 0;
     for &(_, list, place) in areas.into_iter().take(AREAS_MAX).flatten() {
         let count = &mut counts[list as usize];
         while *count <= place as usize && bytes < bytes_max {

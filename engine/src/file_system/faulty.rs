@@ -47,7 +47,14 @@ struct State {
     moments: Option<Vec<Moment>>,
     /// The files and offsets that were loaded since the last eviction. `None`: all is cached.
     cached: Option<BTreeSet<(NodeId, u64)>>,
-    read_watcher: Option<Arc<dyn Fn(bool) + Send + Sync>>,
+    read_watcher: Option<Arc<ReadWatcher>>,
+}
+
+/// See [`FaultyFileSystem::watch_reads`].
+struct ReadWatcher {
+    /// The files at its begin.
+    lengths: BTreeMap<NodeId, u64>,
+    show: Box<dyn Fn() + Send + Sync>,
 }
 
 /// An open file.
@@ -108,10 +115,18 @@ impl FaultyFileSystem {
         self.0.lock().cached = Some(BTreeSet::new());
     }
 
-    /// Calls a function before each read from now on, with whether its bytes are cached.
+    /// Calls a function before each later read of bytes that exist now, unless they are cached by then.
     #[doc(hidden)]
-    pub fn watch_reads(&self, watcher: impl Fn(bool) + Send + Sync + 'static) {
-        self.0.lock().read_watcher = Some(Arc::new(watcher));
+    pub fn watch_reads(&self, show: impl Fn() + Send + Sync + 'static) {
+        let mut state = self.0.lock();
+        let length = |path: &PathBuf| {
+            let node = state.tree.file(path).ok()?;
+            // The zeros at its end are room for later records.
+            let bytes = state.tree.content(node).ok()?.bytes();
+            Some((node, bytes.iter().rposition(|byte| *byte != 0)? as u64))
+        };
+        let lengths = state.tree.files().iter().filter_map(length).collect();
+        state.read_watcher = Some(Arc::new(ReadWatcher { lengths, show: Box::new(show) }));
     }
 
     /// Starts to record an image before each call that changes something, for [`FaultyFileSystem::moments`].

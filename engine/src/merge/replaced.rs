@@ -27,6 +27,8 @@ use crate::task::Merged;
 const JUDGED_EVERY: usize = 1 << 10;
 /// Number of needed candidates from which they are copied, so that their list stays small.
 const NEEDED_RECORDS_MAX: usize = 1 << 15;
+/// Upper bound of the bytes that one request reads for several needed records.
+const STRETCH_BYTES_MAX: u64 = 256 << 10;
 
 /// A replaced record that a kept state may need.
 #[derive(Clone, Copy)]
@@ -38,6 +40,12 @@ struct NeededRecord<'a> {
     versions: ReplacedRecord,
     /// The newest state that may have it.
     state: Version,
+}
+
+impl NeededRecord<'_> {
+    fn end(&self) -> u64 {
+        u64::from(self.offset) + u64::from(self.len)
+    }
 }
 
 /// The replaced records of one run.
@@ -247,20 +255,28 @@ impl<'a> ReplacedRecords<'a> {
         left: &mut &[NeededRecord<'a>],
     ) -> Result<Vec<NeededRecord<'a>>, IoError> {
         let mut copied = Vec::new();
-        let mut bytes = Vec::new();
+        let mut stretch = Vec::new();
         for of_file in left.chunk_by(|one, other| one.file.id == other.file.id) {
             let file = of_file[0].file;
             let handle = open_to_read(&**self.core.directory.file_system(), &file.path)?;
-            for needed in of_file {
+            let mut start = 0;
+            stretch.clear();
+            for (place, needed) in of_file.iter().enumerate() {
                 if !output.has_room(needed.len.into(), space::output_limit(self.core)) {
                     return Ok(copied);
                 }
                 *left = &left[1..];
-                bytes.resize(needed.len as usize, 0);
-                let read = handle.read_exact_at(&mut bytes, needed.offset.into());
-                read.map_err(|error| IoError::new("read", &file.path, error))?;
+                if needed.end() > start + stretch.len() as u64 {
+                    start = needed.offset.into();
+                    let near = of_file[place..].iter().take_while(|it| it.end() - start <= STRETCH_BYTES_MAX);
+                    stretch.resize((near.last().unwrap_or(needed).end() - start) as usize, 0);
+                    let read = handle.read_exact_at(&mut stretch, start);
+                    read.map_err(|error| IoError::new("read", &file.path, error))?;
+                }
+                let bytes =
+                    &stretch[(u64::from(needed.offset) - start) as usize..(needed.end() - start) as usize];
                 // Nothing can restore a damaged record that was replaced, so it does not stop the merge.
-                let Ok(record) = Parsed::parse(&bytes, file.salt) else { continue };
+                let Ok(record) = Parsed::parse(bytes, file.salt) else { continue };
                 let bound = (record.header.kind == Kind::Tombstone).then(|| bound_of(file.id, record.value));
                 output.push(&record, bound, true)?;
                 copied.push(*needed);

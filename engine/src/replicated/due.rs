@@ -18,8 +18,8 @@ use crate::table::Entry;
 
 /// Timers that one step of a count takes under the partition's lock.
 const COUNTED_PER_STEP: usize = 4096;
-/// Time for which the names of records are read before they are due, in milliseconds.
-const SOON_MS: u64 = 600_000;
+/// Times for which the names of records may be read before they are due, in milliseconds.
+const SOON_MS: [u64; 9] = [2_000, 4_000, 8_000, 15_000, 30_000, 60_000, 120_000, 300_000, 600_000];
 
 /// The records of a partition that are due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl Store {
         DuePage { keys, next }
     }
 
-    /// Returns about `wanted` entries that the next pages of this partition and the others are likely to list.
+    /// Returns about `wanted` entries that the next pages of all partitions are likely to list.
     fn due_soon(
         &self,
         first: Partition,
@@ -102,12 +102,18 @@ impl Store {
             (first..PARTITIONS).chain(0..first).filter(|it| self.partition_stats(*it).expiring_keys > 0);
         let partitions = Vec::from_iter(expiring);
         let share = wanted / partitions.len().max(1);
+        // Timers come in the order of their positions, so only a time at which all fit gives the earliest.
+        let fits = |soon_ms: &u64| {
+            let counts = partitions.iter().filter_map(|it| self.due(*it, *soon_ms, 2 * share as u64));
+            counts.map(|due| due.records).sum::<u64>() <= wanted as u64
+        };
+        let times = SOON_MS.iter().map(|ms| until_ms.saturating_add(*ms));
+        let soon_ms = times.take_while(fits).last().unwrap_or(until_ms.saturating_add(SOON_MS[0]));
         for partition in partitions {
             let mut next = Some(if partition == first { from } else { DueCursor::default() });
             let mut positions = Vec::new();
             // The searches of the partitions take turns, page by page.
             let most = share.max(limit);
-            let soon_ms = until_ms.saturating_add(SOON_MS);
             while let Some(from) = next.filter(|_| positions.len() < most) {
                 let before = positions.len();
                 let step = (most - before).min(COUNTED_PER_STEP);

@@ -1,4 +1,4 @@
-//! Reads a large record without its value, for a caller that is about to remove it.
+//! Reads a large or cold record without its value, for a caller that is about to remove it.
 //!
 //! No checksum covers the header alone. So it counts only if it agrees with the keydir, and with the key.
 
@@ -49,6 +49,17 @@ impl Store {
         } else {
             Outline::Unknown
         }
+    }
+
+    /// Returns the newest record of a key without value and flags, if a walk has read its name ahead. It may
+    /// be a head. Reads no disk.
+    #[doc(hidden)]
+    #[inline]
+    pub fn named_record(&self, key: &[u8]) -> Option<Record> {
+        self.0.names.has_windows().then_some(())?;
+        let known = self.0.names.take_known(&mut self.found(key).as_slice().to_vec(), false);
+        let (_, stored) = known.into_iter().find(|(_, stored)| stored.key() == key)?;
+        Some(Record { user_flags: 0, ..stored.into_record() })
     }
 
     /// Does what [`Store::load`] does, but brings only the headers of large records into the page cache.

@@ -109,7 +109,7 @@ impl Store {
     }
 
     /// Returns the keys of those of these entries that are neither damaged nor replaced. They are of a walk
-    /// through [`Store::live_entries`] of this space, so the keys of cold records may come from hints. Blocks.
+    /// through [`Store::live_entries`] of this space, so cold keys may come from hints. Blocks.
     #[doc(hidden)]
     pub fn keys_of(&self, partition: Partition, space: Space, entries: &[LiveEntry]) -> Vec<Option<KeyInfo>> {
         let from = entries.first().map_or(0, |entry| entry.position);

@@ -12,7 +12,7 @@ use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::{all_partitions, partition_of};
 use caskade_engine::spaces::Space;
 use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall};
-use caskade_engine::{Options, Record, SyncPolicy};
+use caskade_engine::{Options, Record};
 
 /// Returns records of one partition, whose values have these lengths.
 fn records(round: u64, lengths: impl IntoIterator<Item = usize>) -> Vec<Record> {
@@ -33,10 +33,7 @@ fn options(path: impl AsRef<Path>) -> Options {
 }
 
 fn open(disk: &FaultyFileSystem) -> Store {
-    let mut options = options("/store");
-    // Each sync of this disk copies the whole file.
-    options.sync = SyncPolicy::Never;
-    Store::open_on(Arc::new(disk.clone()), options).unwrap().0
+    Store::open_on(Arc::new(disk.clone()), options("/store")).unwrap().0
 }
 
 /// Opens a store on real files, which are outside the page cache unless their file system is in memory.

@@ -46,7 +46,7 @@ impl Filled {
     fn read_in_rounds(&mut self, mut between: impl FnMut(&mut Self)) -> u64 {
         let reads = Arc::new(AtomicU64::new(0));
         let counted = reads.clone();
-        self.disk.watch_reads(move |_| _ = counted.fetch_add(1, Ordering::Relaxed));
+        self.disk.watch_reads(move || _ = counted.fetch_add(1, Ordering::Relaxed));
         let mut asked: Vec<(Partition, Version)> = all_partitions().map(|it| (it, 0)).collect();
         let mut found = BTreeMap::new();
         for round in 0.. {

@@ -46,6 +46,12 @@ impl Handle {
         state.call(kind, &name, act)
     }
 
+    fn note_read(&self, offset: u64) {
+        let watcher = self.file_system.0.lock().read_watcher.clone();
+        let watcher = watcher.filter(|it| it.lengths.get(&self.node).is_some_and(|len| offset < *len));
+        watcher.filter(|_| !self.is_cached(offset, 0)).inspect(|watcher| (watcher.show)());
+    }
+
     fn sync(&self) -> io::Result<()> {
         let mut state = self.file_system.0.lock();
         let name = state.name(self.node);
@@ -80,8 +86,7 @@ impl Handle {
 
 impl FileHandle for Handle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let watcher = self.file_system.0.lock().read_watcher.clone();
-        watcher.inspect(|watcher| watcher(self.is_cached(offset, buffer.len())));
+        self.note_read(offset);
         self.call(FileCall::Read, |state| {
             let wanted = state.control.transfer(buffer.len());
             let content = state.tree.content(self.node)?;
@@ -143,6 +148,7 @@ impl FileHandle for Handle {
     }
 
     fn load(&self, offset: u64, _len: usize) {
+        self.note_read(offset);
         if let Some(cached) = &mut self.file_system.0.lock().cached {
             cached.insert((self.node, offset));
         }

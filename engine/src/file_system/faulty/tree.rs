@@ -67,6 +67,9 @@ impl Change {
     }
 }
 
+/// Upper bound of the length of a file whose durable bytes are those of its present content.
+const SHARED_BYTES_MAX: usize = 128 << 10;
+
 /// A file's content.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
@@ -115,7 +118,8 @@ impl Content {
     }
 
     pub(super) fn sync(&mut self) {
-        if self.lossy {
+        // Sharing the bytes of a long file would copy all of them at its next write.
+        if self.lossy || self.current.len() > SHARED_BYTES_MAX {
             let durable = Arc::make_mut(&mut self.durable);
             self.unsynced.iter().for_each(|change| change.apply(durable));
         } else {

@@ -3,21 +3,28 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::super::stretches::{self, BYTES_PER_COST, GAIN_MIN, stretches};
-use crate::core::Core;
-use crate::data_file::{DataFile, FileSlot};
+use super::FileNames;
+use crate::data_file::{DataFile, FileSlot, FileTable};
+use crate::directory::Directory;
 use crate::format::hint::{HintEntry, section_entries};
 use crate::hint_file::{HintSource, SectionWalk};
 use crate::keydir::position_of;
-use crate::names::FileNames;
+use crate::stretches::{self, BYTES_PER_COST, GAIN_MIN, stretches};
 use crate::table::Entry;
 
 /// Upper bound of the bytes of a hint that are in memory at once.
 const HINT_BYTES_MAX: u64 = 1 << 20;
 
-/// What is left to read.
+/// The parts of a store that have names.
+#[derive(Clone, Copy)]
+pub(crate) struct Sources<'a> {
+    pub(crate) files: &'a FileTable,
+    pub(crate) directory: &'a Directory,
+}
+
+/// The reads that are left.
 #[derive(Debug)]
-enum Source {
+enum Left {
     /// The sections of these partitions in the file's hint, and the progress in a large first one.
     Hint(Range<usize>, Option<SectionWalk>),
     /// The stretches of the file from this entry on.
@@ -30,7 +37,7 @@ pub(super) struct Part {
     file: Arc<DataFile>,
     /// By their offsets.
     entries: Vec<Entry>,
-    source: Source,
+    source: Left,
     /// Open only while the part is read.
     hint: Option<HintSource>,
     names: FileNames,
@@ -41,7 +48,7 @@ impl Part {
     /// Returns `None` if the records are cheaper to read one by one. `hinted`: their partitions, if the hint
     /// has all that the walk needs.
     pub(super) fn cheapest(
-        core: &Core,
+        sources: Sources<'_>,
         file: Arc<DataFile>,
         mut entries: Vec<Entry>,
         hinted: Option<Range<usize>>,
@@ -60,15 +67,15 @@ impl Part {
         let without_hint = cost + (entries.len() - dense.len()) as u64;
         // The header of a hint is one further read.
         let by_hint = hinted.filter(|_| without_hint > 2).and_then(|partitions| {
-            let hint = open_hint(core, &file)?;
+            let hint = open_hint(sources, &file)?;
             let cost = 2 + partitions.clone().map(|it| hint.bytes_of(it)).sum::<u64>() / BYTES_PER_COST;
             let pays = cost < without_hint.min(cost_max) && GAIN_MIN * cost <= entries.len() as u64;
-            pays.then_some((Source::Hint(partitions, None), cost))
+            pays.then_some((Left::Hint(partitions, None), cost))
         });
         let (entries, (source, cost)) = match by_hint {
             Some(by_hint) => (entries, by_hint),
             None if dense.is_empty() => return None,
-            None => (dense, (Source::Records(0), cost)),
+            None => (dense, (Left::Records(0), cost)),
         };
         Some(Self { file, entries, source, hint: None, names: FileNames::default(), cost })
     }
@@ -82,7 +89,7 @@ impl Part {
     }
 
     /// Does the next read, and returns its cost; `None` after the last. Keeps at most so many bytes of keys.
-    pub(super) fn read_on(&mut self, core: &Core, key_bytes_max: usize) -> Option<u64> {
+    pub(super) fn read_on(&mut self, sources: Sources<'_>, key_bytes_max: usize) -> Option<u64> {
         let Self { entries, names, .. } = self;
         let mut add = |entry: &Entry, key: &[u8], expiry_ms, user_flags| {
             if names.key_bytes() + key.len() <= key_bytes_max {
@@ -90,24 +97,26 @@ impl Part {
             }
         };
         match &mut self.source {
-            Source::Records(next) => {
+            Left::Records(next) => {
                 let stretch = stretches(entries.get(*next..)?).next()?;
                 *next += stretch.len();
-                for (entry, stored) in stretches::read(core, stretch).filter(|(it, _)| !it.is_tombstone()) {
+                for (entry, stored) in
+                    stretches::read(sources.files, stretch).filter(|(it, _)| !it.is_tombstone())
+                {
                     add(entry, stored.key(), stored.header.expiry_ms, stored.header.user_flags);
                 }
                 Some(stretches::cost_of(stretch))
             }
-            Source::Hint(partitions, _) if Range::is_empty(partitions) => None,
-            Source::Hint(partitions, walk) => {
-                self.hint = self.hint.take().or_else(|| open_hint(core, &self.file));
+            Left::Hint(partitions, _) if Range::is_empty(partitions) => None,
+            Left::Hint(partitions, walk) => {
+                self.hint = self.hint.take().or_else(|| open_hint(sources, &self.file));
                 let take = |hinted: HintEntry<'_>| {
                     let place = entries.binary_search_by_key(&hinted.offset, |it| it.location().offset);
                     if let Some(entry) = place.ok().map(|at| &entries[at]).filter(|it| states(&hinted, it)) {
                         add(entry, hinted.key, hinted.expiry_ms, 0);
                     }
                 };
-                let read = read_hint(core, self.hint.as_ref()?, (partitions, walk), take);
+                let read = read_hint(sources, self.hint.as_ref()?, (partitions, walk), take);
                 if read.is_none() {
                     // Some may be of a section that fails its checksum.
                     self.names = FileNames::default();
@@ -118,14 +127,14 @@ impl Part {
     }
 }
 
-/// Reads the next small sections of a hint, or a piece of a large one. Returns the bytes; `None` after damage.
+/// Reads the next small sections of a hint, or a piece of a large one. Returns its bytes; `None`: damage.
 fn read_hint(
-    core: &Core,
+    sources: Sources<'_>,
     hint: &HintSource,
     (partitions, walk): (&mut Range<usize>, &mut Option<SectionWalk>),
     mut take: impl FnMut(HintEntry<'_>),
 ) -> Option<u64> {
-    let file_system = &**core.directory.file_system();
+    let file_system = &**sources.directory.file_system();
     let first = partitions.start;
     let mut bytes = hint.bytes_of(first);
     if bytes > HINT_BYTES_MAX {
@@ -154,7 +163,7 @@ fn states(hinted: &HintEntry<'_>, entry: &Entry) -> bool {
         && hinted.expires == (hinted.expiry_ms != 0)
 }
 
-fn open_hint(core: &Core, file: &DataFile) -> Option<HintSource> {
-    let path = (!file.is_active() && !file.lacks_hint()).then(|| core.directory.hint_path(file.id))?;
-    HintSource::open(&**core.directory.file_system(), &path, &file.header(), file.len()).ok()
+fn open_hint(sources: Sources<'_>, file: &DataFile) -> Option<HintSource> {
+    let path = (!file.is_active() && !file.lacks_hint()).then(|| sources.directory.hint_path(file.id))?;
+    HintSource::open(&**sources.directory.file_system(), &path, &file.header(), file.len()).ok()
 }

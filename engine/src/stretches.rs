@@ -2,19 +2,19 @@
 //!
 //! The unit of cost is the read of one small record.
 
-use crate::core::{Core, is_meant};
-use crate::data_file::{FileSlot, Location, Stored};
+use crate::data_file::{FileSlot, FileTable, Location, Stored};
+use crate::keydir::position_of;
 use crate::table::Entry;
 
 /// Bytes whose transfer takes a cloud volume about as long as one further request.
-pub(super) const BYTES_PER_COST: u64 = 64 << 10;
+pub(crate) const BYTES_PER_COST: u64 = 64 << 10;
 /// Upper bound of the bytes of one read: cloud volumes count a longer one as several requests.
-pub(super) const STRETCH_BYTES_MAX: u32 = 256 << 10;
+pub(crate) const STRETCH_BYTES_MAX: u32 = 256 << 10;
 /// Factor by which a source must be cheaper than the reads of its records.
-pub(super) const GAIN_MIN: u64 = 2;
+pub(crate) const GAIN_MIN: u64 = 2;
 
 /// Divides the entries of one file, which are sorted by offset, into those that one read covers.
-pub(super) fn stretches(mut entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
+pub(crate) fn stretches(mut entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
     std::iter::from_fn(move || {
         let start = entries.first()?.location().offset;
         let fits = |entry: &&Entry| end_of(entry) - u64::from(start) <= STRETCH_BYTES_MAX.into();
@@ -27,46 +27,51 @@ fn end_of(entry: &Entry) -> u64 {
     u64::from(offset) + u64::from(len)
 }
 
-pub(super) fn cost_of(stretch: &[Entry]) -> u64 {
+pub(crate) fn cost_of(stretch: &[Entry]) -> u64 {
     let start = stretch.first().map_or(0, |entry| u64::from(entry.location().offset));
     (stretch.iter().map(end_of).max().unwrap_or(0) - start).div_ceil(BYTES_PER_COST)
 }
 
 /// Returns whether one read of a stretch is much cheaper than those of its records.
-pub(super) fn is_dense(stretch: &[Entry]) -> bool {
+pub(crate) fn is_dense(stretch: &[Entry]) -> bool {
     GAIN_MIN * cost_of(stretch) <= stretch.len() as u64
 }
 
+/// Returns whether a record is the one that an entry means.
+pub(crate) fn is_meant(entry: &Entry, stored: &Stored) -> bool {
+    stored.header.version == entry.version() && position_of(stored.key()) == entry.position
+}
+
 /// Returns the sound records of a stretch. They share the memory of all its bytes.
-pub(super) fn read<'a>(core: &Core, stretch: &'a [Entry]) -> impl Iterator<Item = (&'a Entry, Stored)> {
-    let records = core.files.read_dense(&Vec::from_iter(stretch.iter().map(Entry::location)));
+pub(crate) fn read<'a>(files: &FileTable, stretch: &'a [Entry]) -> impl Iterator<Item = (&'a Entry, Stored)> {
+    let records = files.read_dense(&Vec::from_iter(stretch.iter().map(Entry::location)));
     let found = stretch.iter().zip(records.unwrap_or_default());
     found.filter_map(|(entry, stored)| Some((entry, stored.filter(|stored| is_meant(entry, stored))?)))
 }
 
 /// Returns whether a sample of these records has one that is outside the page cache.
-pub(super) fn has_cold(core: &Core, entries: &[Entry], samples: usize) -> bool {
-    entries.iter().step_by(entries.len().div_ceil(samples).max(1)).any(|it| core.files.is_cold(it.location()))
+pub(crate) fn has_cold(files: &FileTable, entries: &[Entry], samples: usize) -> bool {
+    entries.iter().step_by(entries.len().div_ceil(samples).max(1)).any(|it| files.is_cold(it.location()))
 }
 
 /// Returns the key by which entries have the order of the files.
-pub(super) fn place_of(entry: &Entry) -> (FileSlot, u32) {
+pub(crate) fn place_of(entry: &Entry) -> (FileSlot, u32) {
     (entry.location().file, entry.location().offset)
 }
 
 /// Returns the records of those entries that lie in cold and dense stretches, for as long as `continues`.
 /// The entries and the result are sorted by [`place_of`].
-pub(super) fn read_dense(
-    core: &Core,
+pub(crate) fn read_dense(
+    files: &FileTable,
     entries: &[Entry],
     continues: impl Fn() -> bool,
 ) -> Vec<(Entry, Stored)> {
     /// Records of a stretch of which it examines whether they are cold.
     const SAMPLES: usize = 4;
     let all = entries.chunk_by(|a, b| a.location().file == b.location().file).flat_map(stretches);
-    let worthy = all.filter(|it| is_dense(it) && has_cold(core, it, SAMPLES)).take_while(|_| continues());
+    let worthy = all.filter(|it| is_dense(it) && has_cold(files, it, SAMPLES)).take_while(|_| continues());
     worthy
-        .flat_map(|stretch| read(core, stretch))
+        .flat_map(|stretch| read(files, stretch))
         .map(|(entry, stored)| (*entry, stored.detached()))
         .collect()
 }
