@@ -134,6 +134,16 @@ pub struct TargetArgs {
     db_number: Option<u16>,
     #[command(flatten)]
     login: LoginArgs,
+    /// A cluster that a program names instead of a command line.
+    #[arg(skip)]
+    given: Option<Box<Target>>,
+}
+
+#[doc(hidden)]
+impl From<Target> for TargetArgs {
+    fn from(target: Target) -> Self {
+        Self { given: Some(Box::new(target)), ..Self::default() }
+    }
 }
 
 /// A cluster to ask.
@@ -186,6 +196,9 @@ impl TargetArgs {
     /// # Errors
     /// There is no such profile, a file cannot be read, or the options contradict each other.
     pub fn read(&self) -> anyhow::Result<Target> {
+        if let Some(given) = &self.given {
+            return Ok(Target::clone(given));
+        }
         let file = profile_file(&variable);
         let chosen = self.choose(&variable, file.as_deref())?;
         let mut addresses = chosen.places.into_iter().map(|place| place.address);
@@ -197,10 +210,7 @@ impl TargetArgs {
     /// profiles, or if their file cannot be read.
     pub fn profiles(&self) -> Vec<(String, Self)> {
         let Ok(profiles) = Profiles::read(profile_file(&variable).as_deref()) else { return Vec::new() };
-        let target = |name: &String| {
-            let (addr, profile, login) = (Vec::new(), Some(name.clone()), LoginArgs::default());
-            (name.clone(), Self { addr, profile, db_number: None, login })
-        };
+        let target = |name: &String| (name.clone(), Self { profile: Some(name.clone()), ..Self::default() });
         let mut all: Vec<(String, Self)> = profiles.profile.keys().map(target).collect();
         let used = self.profile.as_ref().or(profiles.default.as_ref());
         let place = all.iter().position(|(name, _)| Some(name) == used).unwrap_or(0);

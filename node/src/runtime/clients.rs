@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_engine::cold::Portion;
 use caskade_engine::slots::{PARTITIONS, SLOTS, partition_of};
 use caskade_engine::stats::{Durations, EngineStats};
 use caskade_engine::task::TaskStatus;
@@ -357,6 +358,10 @@ impl Keyspace for NodeKeyspace {
 
     fn look_back(&self) -> Option<&Arc<LookBack>> {
         Some(self.0.plane.look_back())
+    }
+
+    fn next_round(&self, asked: Vec<(Partition, u64)>) -> BoxFuture<'_, Option<Vec<Portion>>> {
+        Box::pin(self.0.plane.walker().next_round(asked))
     }
 
     fn moments(&self) -> Option<&Arc<Moments>> {

@@ -182,6 +182,11 @@ pub(crate) struct Cells {
 }
 
 impl Cells {
+    /// Returns whether a thread holds the lock of any partition.
+    pub(super) fn has_locked_partition(&self) -> bool {
+        self.cells.iter().any(|cell| cell.role.is_locked())
+    }
+
     /// Creates the partitions of a node that holds no role yet.
     pub(super) fn new(shared: Arc<Shared>) -> Arc<Self> {
         let now_ms = shared.host.monotonic_ms();

@@ -10,7 +10,7 @@ use caskade_engine::cold::Loaded;
 use caskade_engine::replicated::{Outline, PREFETCH_GROUP, position_of, prefetch_to_write};
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::{PARTITIONS, partition_of};
-use caskade_engine::spaces::{Space, is_internal, space_of};
+use caskade_engine::spaces::{Space, alarm_key, is_internal, is_receipt, space_of};
 use caskade_engine::{ReadError, Record};
 use smallvec::SmallVec;
 
@@ -27,7 +27,7 @@ use crate::kv::{
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
     self, Certainty, Conditions, Cut, Doubt, Look, Primary, Seen, Surroundings, Swept, Unfinished, Unknown,
-    Writes, entry,
+    Writes, entry, journal_key,
 };
 use crate::pool::{Meter, Share};
 
@@ -104,14 +104,24 @@ impl Surroundings for Here<'_> {
             }
             Readable::Loaded(_) if is_of_client => engine.read_cached(key).ok_or(Unknown::Cold)?,
             Readable::Stale(record) if record.key == key => Ok(Some(record.clone())),
+            // The tombstone of a receipt stays for long, and so may be cold. A live receipt is recent.
+            _ if is_receipt(key) && !engine.is_live(key) && !self.shared.damage.is_in(self.partition) => {
+                Ok(None)
+            }
             _ => engine.read(key),
         };
         self.proven(found.map_err(Unknown::Damaged)?)
     }
 
     fn outline(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
+        // A flush deletes the keys that it has just listed. A head is removed like a string, as a blind write
+        // replaces it, unless the expiry of its fields may have ended its key.
+        let engine = &self.shared.engine;
+        if let Some(record) = engine.named_record(key).filter(|_| !engine.is_live(&alarm_key(key))) {
+            return self.proven(Some(record));
+        }
         let may_wait = !matches!(self.readable, Readable::Cache | Readable::Loaded(_));
-        match self.shared.engine.read_outline(key, may_wait) {
+        match engine.read_outline(key, may_wait) {
             Outline::Found(record) => self.proven(Some(record)),
             Outline::Cold => Err(Unknown::Cold),
             Outline::Unknown => self.published(key),
@@ -518,12 +528,22 @@ impl Cells {
     /// Returns the transactions over several partitions that this node has to finish as the partition's
     /// primary.
     pub(super) fn unfinished(self: &Arc<Self>, partition: Partition) -> Vec<(TransactionId, Unfinished)> {
-        self.with_role(partition, |role| match role {
-            Role::Primary(primary) if primary.has_transactions() => {
-                let (here, now) = self.surroundings(partition);
-                primary.unfinished(&here, &now, partition)
+        let look = |is_loaded: bool| {
+            self.with_role(partition, |role| match role {
+                Role::Primary(primary) if primary.lacks_journal() && !is_loaded => None,
+                Role::Primary(primary) if primary.has_transactions() => {
+                    let (here, now) = self.surroundings(partition);
+                    Some(primary.unfinished(&here, &now, partition))
+                }
+                _ => Some(Vec::new()),
+            })
+        };
+        look(false).unwrap_or_else(|| {
+            let (engine, key) = (&self.shared.engine, journal_key(partition));
+            if engine.is_cold(&key) {
+                engine.load_to_cache([&key[..]], &mut Loaded::default());
             }
-            _ => Vec::new(),
+            look(true).unwrap_or_default()
         })
     }
 

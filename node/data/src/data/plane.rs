@@ -491,6 +491,12 @@ impl Plane {
         &self.walker
     }
 
+    /// Returns whether a thread holds the lock of any partition. For tests.
+    #[doc(hidden)]
+    pub fn has_locked_partition(&self) -> bool {
+        self.cells.has_locked_partition()
+    }
+
     /// Returns the records of a partition that are newer than a version, from its primary.
     ///
     /// # Errors

@@ -313,6 +313,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         !self.locks.is_idle() || self.locks.outdated_ms.is_some()
     }
 
+    /// Returns whether it has yet to read the journal in this term.
+    pub(crate) fn lacks_journal(&self) -> bool {
+        !self.locks.read
+    }
+
     /// Returns the transactions with writes here that are prepared, or applied and not published: their
     /// clients may have their replies. Returns `None` unless this primary serves.
     ///

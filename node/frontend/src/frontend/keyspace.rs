@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_engine::cold::Portion;
 use caskade_engine::stats::{Durations, EngineStats};
 use caskade_engine::task::TaskStatus;
 use futures::future::BoxFuture;
@@ -433,6 +434,13 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Returns the part of the node that answers what keys were.
     fn look_back(&self) -> Option<&Arc<LookBack>> {
         None
+    }
+
+    /// Prepares the next round of a reader that has these partitions up to these versions, and returns the
+    /// part of each; `None` if this node needs no rounds.
+    #[doc(hidden)]
+    fn next_round(&self, _asked: Vec<(crate::id::Partition, u64)>) -> BoxFuture<'_, Option<Vec<Portion>>> {
+        Box::pin(async { None })
     }
 
     /// Returns the part of the node that takes and reads moments of the whole cluster.

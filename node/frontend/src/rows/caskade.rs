@@ -14,8 +14,8 @@ rows! {
               "Writes a value if the key has the given version, and returns the new version."),
     changes::changes => spec("cask.changes", -4, GROUP, READONLY | RETURNS_ANY_KEY)
         .acl(acl::KEYSPACE | acl::DANGEROUS).of(Cluster)
-        .docs("partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES|PAGES]",
-              "Returns the records of a partition that are newer than a version."),
+        .docs("partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES|PAGES]|AHEAD (partition version)...",
+              "Returns the records of a partition that are newer than a version, or reads them ahead."),
     cluster::for_tools => spec("cask.cluster", -2, GROUP, NOSCRIPT | NO_MULTI).acl(acl::KEYSPACE | acl::READ)
         .of(Cluster)
         .docs("NODES|SLOTS|KEYSLOT key|GETKEYSINSLOT slot count",

@@ -1,12 +1,12 @@
 //! The *hand* walks the keys of one database through all partitions that this node serves, and evicts those
 //! of the lowest rank.
 //!
-//! It reads only the records of its victims, and holds no lock meanwhile.
+//! It reads only the keys of its victims, and holds no lock meanwhile.
 
 use std::sync::Arc;
 
-use caskade_engine::Record;
-use caskade_engine::replicated::{LiveEntry, Store};
+use caskade_engine::replicated::LiveEntry;
+use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::{Database, Space};
 
@@ -16,7 +16,7 @@ use crate::partition::{Evicted, Phase, Threshold, Victim, Wanted};
 
 /// Keys that one step examines, and so the most that one write evicts.
 const STEP_KEYS: usize = 256;
-/// Bytes of victims after which a step ends, because it reads their records together.
+/// Bytes of victims after which a step ends, because it may read their records together.
 const VICTIM_BYTES_MAX: u64 = 4 << 20;
 /// Evicted keys after which a round ends, so that their tombstones leave room for the writes of clients.
 const ROUND_VICTIMS_MAX: u64 = 4096;
@@ -31,18 +31,6 @@ pub(super) fn with_serving<T>(
         Role::Primary(primary) if primary.phase() == Phase::Serving => Some(f(primary)),
         _ => None,
     })
-}
-
-/// Returns the records of those entries that are neither damaged nor replaced. Blocks.
-pub(super) fn read_entries(engine: &Store, partition: Partition, entries: &[LiveEntry]) -> Vec<Record> {
-    let mut positions = Vec::from_iter(entries.iter().map(|entry| entry.position));
-    positions.dedup();
-    let alone = |entry: &LiveEntry| engine.read_version(partition, entry.position, entry.version).ok()?;
-    let mut records = engine
-        .read_positions(partition, &positions)
-        .unwrap_or_else(|_| entries.iter().filter_map(alone).collect());
-    records.retain(|record| entries.iter().any(|entry| entry.version == record.version));
-    records
 }
 
 /// The place of the next key that is examined.
@@ -78,7 +66,7 @@ impl Hand {
         while done.bytes < excess && done.keys < ROUND_VICTIMS_MAX {
             let wanted = Wanted { database, bytes: (excess - done.bytes).min(VICTIM_BYTES_MAX), now_ms };
             let (chosen, next) = self.choose(cells, wanted, threshold).unwrap_or_default();
-            if let Some(evicted) = self.remove(cells, &chosen).filter(|evicted| evicted.bytes > 0) {
+            if let Some(evicted) = self.remove(cells, database, &chosen).filter(|evicted| evicted.bytes > 0) {
                 done = Evicted { keys: done.keys + evicted.keys, bytes: done.bytes + evicted.bytes };
                 threshold.note_eviction();
             }
@@ -120,12 +108,13 @@ impl Hand {
     }
 
     /// Evicts those of the chosen keys that are unchanged.
-    fn remove(&self, cells: &Arc<Cells>, chosen: &[LiveEntry]) -> Option<Evicted> {
+    fn remove(&self, cells: &Arc<Cells>, database: Database, chosen: &[LiveEntry]) -> Option<Evicted> {
         if chosen.is_empty() {
             return None;
         }
-        let records = read_entries(&cells.shared.engine, self.partition, chosen);
-        let victims = Vec::from_iter(records.into_iter().map(|record| Victim::of(&record)));
+        let keys = cells.shared.engine.keys_of(self.partition, Space::Keys(database), chosen);
+        let victim = |(key, entry): (Option<KeyInfo>, &LiveEntry)| Some(Victim::of(key?, entry.bytes));
+        let victims = Vec::from_iter(keys.into_iter().zip(chosen).filter_map(victim));
         with_serving(cells, self.partition, |primary| {
             let (here, now) = cells.surroundings(self.partition);
             primary.evict((&here, &now), self.partition, &victims, Reply::Nobody)

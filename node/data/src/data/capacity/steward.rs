@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use caskade_engine::Record;
+use caskade_engine::replicated::{LiveEntry, Store};
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::{Database, Space, space_of, tree_of};
 use parking_lot::Mutex;
 
 use super::budget::{ceiling_of, share};
-use super::hand::{Hand, read_entries, with_serving};
+use super::hand::{Hand, with_serving};
 use super::ladder::{Growth, Ladder};
 use super::message::{Holding, Report, Round};
 use crate::data::cells::{Cells, PrimaryState};
@@ -213,4 +214,16 @@ impl Steward {
         let owners = read_entries(&shared.engine, partition, &roots).into_iter().filter_map(owner);
         (owners.filter(is_limited).filter_map(|key| shared.engine.read(&key).ok()?).collect(), next)
     }
+}
+
+/// Returns the records of those entries that are neither damaged nor replaced. Blocks.
+fn read_entries(engine: &Store, partition: Partition, entries: &[LiveEntry]) -> Vec<Record> {
+    let mut positions = Vec::from_iter(entries.iter().map(|entry| entry.position));
+    positions.dedup();
+    let alone = |entry: &LiveEntry| engine.read_version(partition, entry.position, entry.version).ok()?;
+    let mut records = engine
+        .read_positions(partition, &positions)
+        .unwrap_or_else(|_| entries.iter().filter_map(alone).collect());
+    records.retain(|record| entries.iter().any(|entry| entry.version == record.version));
+    records
 }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::copier::{Copier, DueCopy};
 use super::file_pass::{FilePass, Outcome, Rider};
-use super::lacking::{LARGE_SHARE_PARTS, Lacking};
+use super::lacking::{COLD_RECORDS_MIN, LARGE_SHARE_PARTS, Lacking, REQUEST_BYTES};
 use super::transfer::{Sent, Transfer};
 
 /// Interval at which a gathering looks for further copies.
@@ -22,9 +22,6 @@ const GATHER_PAUSE: Duration = Duration::from_millis(10);
 const GATHER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a gathering checks whether the pass before it has ended.
 const TURN_PAUSE: Duration = Duration::from_millis(200);
-/// Bytes that a disk reads in order in the time of one request. A small cloud volume allows 3,000 requests
-/// or 125 MB a second.
-const REQUEST_BYTES: u64 = 32 << 10;
 
 /// The copies that wait for a pass, or may soon.
 #[derive(Default)]
@@ -125,14 +122,15 @@ impl Copier {
         }
     }
 
-    /// Returns whether the copies lack a large share of the store, and the disk reads all files sooner than
-    /// these records one by one.
+    /// Returns whether the disk reads all files sooner than the lacking records one by one. In a store that
+    /// fits into the page cache, these must also be a large share.
     fn is_worth_a_pass(&self, riders: &[Rider]) -> bool {
         let records: u64 = riders.iter().map(|rider| rider.lacking.records).sum();
         let bytes: u64 = riders.iter().map(|rider| rider.lacking.bytes).sum();
         let store = self.shared.engine.stats();
+        let is_cold = records >= COLD_RECORDS_MIN && self.shared.engine.exceeds_cache();
         records > 0
-            && bytes * LARGE_SHARE_PARTS >= store.live_bytes
+            && (is_cold || bytes * LARGE_SHARE_PARTS >= store.live_bytes)
             && store.disk_bytes <= bytes + records * REQUEST_BYTES
     }
 }

@@ -13,6 +13,11 @@ use super::differences::Differences;
 
 /// A share is large from one part in so many on.
 pub(super) const LARGE_SHARE_PARTS: u64 = 8;
+/// Bytes that a disk reads in order in the time of one request. A small cloud volume allows 3,000 requests
+/// or 125 MB a second.
+pub(super) const REQUEST_BYTES: u64 = 32 << 10;
+/// Number of records below which their requests take less time than waiting for a pass.
+pub(super) const COLD_RECORDS_MIN: u64 = 128;
 /// Records of a partition for each word of its filter.
 const RECORDS_PER_WORD: u64 = 4;
 /// Upper bound of the words of a filter. A larger partition gets more records that it has already.
@@ -110,10 +115,12 @@ impl Tally {
         }
     }
 
-    /// Returns the lacking records if they are a large share of the partition.
-    pub(super) fn large_share(self) -> Option<Lacking> {
+    /// Returns the lacking records if they are a large share of the partition. `is_cold`: the store exceeds
+    /// the page cache, so a share is also large if its requests take longer than reading all bytes.
+    pub(super) fn large_share(self, is_cold: bool) -> Option<Lacking> {
         let records = self.lacking_records;
-        (records > 0 && records * LARGE_SHARE_PARTS >= self.own_records).then(|| Lacking {
+        let is_costly = is_cold && records >= COLD_RECORDS_MIN && records * REQUEST_BYTES >= self.live_bytes;
+        (is_costly || records > 0 && records * LARGE_SHARE_PARTS >= self.own_records).then(|| Lacking {
             records,
             bytes: self.live_bytes / self.own_records * records,
             versions: self.oldest_lacking..=self.newest_lacking,
@@ -175,7 +182,7 @@ mod tests {
             let theirs = Vec::from_iter(held.map(|entry| (entry.position, entry.version, entry.tombstone)));
             tally.add(stretch, &compare(stretch, &theirs, settled));
         }
-        let lacking = tally.large_share()?;
+        let lacking = tally.large_share(false)?;
         let covered = mine.iter().filter(|entry| lacking.covers(entry.position, entry.version));
         let held = covered.clone().filter(|entry| is_held(entry.version)).count();
         Some((covered.count() - held, held))

@@ -163,7 +163,7 @@ impl Reconciler {
         if self.is_in_sync(transfer) {
             return self.settle_differences(transfer, &differences).await;
         }
-        if let Some(lacking) = tally.and_then(Tally::large_share) {
+        if let Some(lacking) = tally.and_then(|it| it.large_share(self.shared.engine.exceeds_cache())) {
             return Err(CopyError::Deferred(Box::new((transfer, lacking))));
         }
         self.send_records(transfer, &differences.send, sent).await?;

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use caskade_engine::ReadError;
-use caskade_engine::cold::if_cached;
+use caskade_engine::cold::{Portion, if_cached};
 use caskade_engine::replicated::Changes;
 use tokio::time::Instant;
 
@@ -74,6 +74,15 @@ impl Walker {
             Err(error) if !error.is_no_descriptor() => Ok(None),
             page => page.map_err(|error| damaged(&error)),
         }
+    }
+
+    /// Reads the next round of a reader of many partitions from this node's copies into memory, and returns
+    /// the part of each partition; `None` if the store fits into the page cache.
+    #[doc(hidden)]
+    pub async fn next_round(&self, asked: Vec<(Partition, u64)>) -> Option<Vec<Portion>> {
+        let engine = self.shared.engine.clone();
+        engine.exceeds_cache().then_some(())?;
+        self.shared.readers.run(move || engine.next_round(&asked)).await
     }
 
     /// Returns new records, if this node serves the partition.

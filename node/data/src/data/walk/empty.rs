@@ -68,6 +68,8 @@ impl Walker {
     fn stop(&self, partition: Partition, emptying: &Emptying) -> Option<bool> {
         // Checks role and lease, and has the journal read.
         self.cells.open_shares(partition)?.ok()?;
+        // Brings these records into the page cache, so that the lock does not wait for the disk.
+        drop(self.shared.engine.space_page(partition, Space::Other, 0, OWN_RECORDS_MAX, |_| false));
         self.cells.with_role(partition, |role| match role {
             Role::Primary(primary) => self.stop_primary(partition, primary, emptying),
             _ => None,

@@ -1,17 +1,17 @@
 //! Chooses the victims of an eviction by their ranks, and orders their tombstones.
 //!
-//! The keydir has no keys, so the caller reads the chosen records without the lock. Invariant (rule R24): a
+//! The keydir has no keys, so the caller reads the chosen keys without the lock. Invariant (rule R24): a
 //! key is evicted only if it still has that record, no transaction has locked it, and the present policy of
 //! its database allows it.
 
 use bytes::Bytes;
-use caskade_engine::Record;
 use caskade_engine::replicated::LiveEntry;
+use caskade_engine::scan::KeyInfo;
 use caskade_engine::spaces::Database;
 
 use super::gate::Gate;
 use super::recency::{OLDEST, READ, Rank, shifted};
-use super::usage::{counted_bytes, database_of};
+use super::usage::database_of;
 use crate::id::Partition;
 use crate::kv::{Effect, Event, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -29,10 +29,9 @@ pub(crate) struct Victim {
 }
 
 impl Victim {
-    /// Returns the victim with this record, without its value.
-    pub(crate) fn of(record: &Record) -> Self {
-        let (key, bytes) = (Bytes::copy_from_slice(&record.key), counted_bytes(record));
-        Self { key, version: record.version, expiry_ms: record.expiry_ms, bytes }
+    /// Returns the victim with this key. `bytes`: those of its record and its pages.
+    pub(crate) fn of(KeyInfo { key, version, expiry_ms }: KeyInfo, bytes: u64) -> Self {
+        Self { key, version, expiry_ms, bytes }
     }
 }
 
@@ -124,9 +123,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             if rank > threshold.rank || is_spared {
                 threshold.lowest_left = threshold.lowest_left.min(rank);
             } else {
-                bytes += entry.bytes + tracked.page_bytes_at(entry.position).unwrap_or(0);
+                let with_pages = entry.bytes + tracked.page_bytes_at(entry.position).unwrap_or(0);
+                bytes += with_pages;
                 threshold.lowest_chosen = threshold.lowest_chosen.min(rank);
-                chosen.push(*entry);
+                chosen.push(LiveEntry { bytes: with_pages, ..*entry });
             }
         }
         Some((chosen, next))

@@ -17,9 +17,16 @@
 //! stored: heads, pages, anchors, and keys with the prefix of their database. Any other reader is rejected
 //! where there are such records. A string in pages is one plain record, except with PAGES, which includes
 //! TYPES.
+//!
+//! `CASK.CHANGES AHEAD (partition version)...` is for a reader of many partitions. The node reads their next
+//! changes from its own copies into memory, in few disk requests. For each partition the reply has the COUNT
+//! to request next, its newest version, and the number of its records. It is null if the node's data fit into
+//! its page cache.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
+use caskade_engine::cold::Portion;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::tree_of;
 use caskade_engine::{ContentSum, Record};
@@ -54,9 +61,7 @@ fn parse(args: Args<'_>) -> Result<(ChangesQuery, Reader), Refusal> {
     let after = match args.get(3) {
         _ if !args.get(2).eq_ignore_ascii_case(b"from") => return Err(syntax_error()),
         b"$" => None,
-        version => Some(u64::try_from(integer(version)?).map_err(|_| {
-            Refusal::from("ERR a version is 0 or a positive integer, as CASK.CHANGES returns it, or $")
-        })?),
+        text => Some(version(text)?),
     };
     let mut query = ChangesQuery { partition, after, count: NonZeroU32::MAX, wait_ms: 0 };
     let (mut options, mut reader) = (args.from(4), Reader::default());
@@ -82,6 +87,9 @@ fn parse(args: Args<'_>) -> Result<(ChangesQuery, Reader), Refusal> {
 
 /// `CASK.CHANGES partition FROM version [COUNT n] [BLOCK ms] [SUM] [TYPES|PAGES]`
 pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    if args.get(1).eq_ignore_ascii_case(b"ahead") {
+        return ahead(context, args);
+    }
     let (mut query, Reader { wants_sums, knows_types, knows_pages }) = parse(args)?;
     if !knows_types {
         check_strings_only(context, query.partition)?;
@@ -120,6 +128,32 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         Ok(found)
     };
     later(context, found, write)
+}
+
+/// `CASK.CHANGES AHEAD (partition version)...`
+fn ahead(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    if !args.len().is_multiple_of(2) || args.len() / 2 - 1 > all_partitions().len() {
+        return Err("ERR CASK.CHANGES AHEAD takes up to 1024 pairs of a partition and a version".into());
+    }
+    let pair = |at: usize| Ok((partition(args.get(at))?, version(args.get(at + 1))?));
+    let asked = (2..args.len()).step_by(2).map(pair).collect::<Result<Vec<_>, Refusal>>()?;
+    if BTreeSet::from_iter(asked.iter().map(|(partition, _)| partition)).len() < asked.len() {
+        return Err("ERR CASK.CHANGES AHEAD takes each partition once".into());
+    }
+    let keyspace = context.server.keyspace.clone();
+    later(context, async move { Ok(keyspace.next_round(asked).await) }, |portions, to| {
+        let Some(portions) = portions else { return to.null() };
+        to.array(portions.len());
+        for Portion { changes, newest, records } in portions {
+            to.array(3);
+            [changes, newest, records].into_iter().for_each(|number| to.integer(positive(number)));
+        }
+    })
+}
+
+fn version(text: &[u8]) -> Result<u64, Refusal> {
+    let refusal = "ERR a version is 0 or a positive integer, as CASK.CHANGES returns it, or $";
+    u64::try_from(integer(text)?).map_err(|_| refusal.into())
 }
 
 /// Rejects a reader that knows only strings of database 0, if this node's copy of a partition shows more.
