@@ -5,6 +5,7 @@ use caskade_api::sorting::IndexSort;
 use caskade_api::{HotKey, HotKeys, MemberStatus};
 use caskade_client::units;
 use caskade_engine::slots::{partition_of, slot_of};
+use caskade_transfer::largest::candidates;
 use redis::cmd;
 use serde_json::json;
 
@@ -81,6 +82,12 @@ struct Largest {
 }
 
 impl Largest {
+    async fn measure(&mut self, router: &mut Router, keys: &[Vec<u8>]) -> anyhow::Result<()> {
+        let sized = keys.iter().zip(sizes(router, keys).await?).filter(|(_, (kind, _))| kind != "none");
+        sized.for_each(|(key, (kind, bytes))| self.add(bytes, key.clone(), kind));
+        Ok(())
+    }
+
     fn add(&mut self, bytes: u64, key: Vec<u8>, kind: String) {
         let is_full = self.found.len() >= self.keys_max;
         if is_full && self.found.last().is_some_and(|(least, ..)| *least >= bytes) {
@@ -117,16 +124,21 @@ pub(crate) async fn sizes(router: &mut Router, keys: &[Vec<u8>]) -> anyhow::Resu
 /// Runs `bigkeys`: asks the primary of each key for the length of its value.
 pub(crate) async fn bigkeys(addr: &Addr, args: &OutlierArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let (mut client, mut router) = (Client::connect(addr).await?, Router::to_primaries(addr).await?);
-    let bar = bar("keys", database::key_count(&mut client).await?);
     let mut largest = Largest { keys_max: args.max as usize, found: Vec::new() };
-    let mut walk = Walk::new(PAGE_KEYS, true);
-    while let Some(keys) = walk.next(&mut client, b"").await? {
-        for (key, (kind, bytes)) in keys.iter().zip(sizes(&mut router, &keys).await?) {
-            largest.add(bytes, key.clone(), kind);
+    // Stored bytes only approach the sizes, and some of these keys may be gone.
+    if let Some(candidates) = candidates(addr, largest.keys_max + PAGE_KEYS).await? {
+        for keys in candidates.chunks(PAGE_KEYS) {
+            largest.measure(&mut router, keys).await?;
         }
-        bar.inc(keys.len() as u64);
+    } else {
+        let bar = bar("keys", database::key_count(&mut client).await?);
+        let mut walk = Walk::new(PAGE_KEYS, true);
+        while let Some(keys) = walk.next(&mut client, b"").await? {
+            largest.measure(&mut router, &keys).await?;
+            bar.inc(keys.len() as u64);
+        }
+        bar.finish_and_clear();
     }
-    bar.finish_and_clear();
     if out.json {
         let key = |(bytes, key, kind): &(u64, Vec<u8>, String)| {
             let partition = partition_of(key);

@@ -8,6 +8,7 @@
 
 pub(crate) mod continuity;
 mod moment;
+mod rounds;
 
 use std::io::{self, Write as _};
 use std::time::Duration;
@@ -187,18 +188,26 @@ async fn catch_up<M: Mirror>(
     sources: &[Source],
 ) -> anyhow::Result<Copied> {
     let (mut all, mut last_bytes) = (Copied::default(), u64::MAX);
+    let mut is_first = true;
     loop {
+        let in_rounds = rounds::copy(addr, what, mirror, sources).await?;
+        all = all.plus(in_rounds.unwrap_or_default());
+        // Many partitions may differ, and the next rounds copy them with far fewer disk requests.
+        let postpones = std::mem::take(&mut is_first) && in_rounds.is_some();
         let mirror = mirror.clone();
         let copy = move |mut source: Source, partition| {
             let mirror = mirror.clone();
             async move {
-                let copied = copy(&mut source, &mirror, partition).await?;
+                let copied = copy(&mut source, &mirror, partition, postpones).await?;
                 Ok((source, copied))
             }
         };
         let pass = each_partition(addr, what, sources.to_vec(), copy).await?;
         let pass = pass.into_iter().fold(Copied::default(), Copied::plus);
         all = all.plus(pass);
+        if postpones && pass.again > 0 {
+            continue;
+        }
         if pass.bytes <= NEAR_BYTES || pass.bytes > last_bytes / 2 {
             return Ok(all);
         }
@@ -206,8 +215,14 @@ async fn catch_up<M: Mirror>(
     }
 }
 
-/// Copies what a partition has and the mirror has not.
-async fn copy(source: &mut Source, mirror: &impl Mirror, partition: Partition) -> anyhow::Result<Copied> {
+/// Copies what a partition has and the mirror has not. `postpones`: if it must be copied as a whole, it is
+/// only cleared.
+async fn copy(
+    source: &mut Source,
+    mirror: &impl Mirror,
+    partition: Partition,
+    postpones: bool,
+) -> anyhow::Result<Copied> {
     let mut copied = Copied::default();
     let mut after = mirror.highest_version(partition);
     let mut whole_copies = u32::from(after == 0);
@@ -230,6 +245,9 @@ async fn copy(source: &mut Source, mirror: &impl Mirror, partition: Partition) -
             Some(_) => {
                 block_in_place(|| mirror.clear(partition))?;
                 (after, whole_copies, copied.again) = (0, whole_copies + 1, 1);
+                if postpones {
+                    return Ok(copied);
+                }
             }
         }
     }

@@ -89,6 +89,11 @@ impl Output {
         Self { frame: Some(Vec::new()), ..Self::new(false) }
     }
 
+    /// Returns the text of an output that is [unseen](Self::unseen).
+    pub fn into_text(mut self) -> String {
+        String::from_utf8_lossy(&self.frame.take().unwrap_or_default()).into_owned()
+    }
+
     /// Makes a closed pipe no error, for a command whose exit code is its result: an early end would be
     /// exit code 0.
     pub fn outlast_reader(&mut self) {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caskade_api::databases::Databases;
+use caskade_api::feed::Position;
 use caskade_api::{MemberStatus, PartitionView, RingView};
+use caskade_engine::cold::Portion;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::Partition;
 use caskade_engine::{ContentSum, Record, Version};
@@ -15,6 +17,7 @@ use redis::{Cmd, ToRedisArgs, Value};
 
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::in_ms;
+use crate::rounds::Turn;
 use crate::{delay, members};
 
 /// Maximum number of attempts per page.
@@ -131,11 +134,42 @@ impl Source {
         partition: Partition,
         after: impl ToRedisArgs,
     ) -> Result<Page, ClientError> {
-        let mut command = redis::cmd("CASK.CHANGES");
-        command.arg(partition).arg("FROM").arg(after);
-        let page = self.ask(role, partition, (&command, true), read_page).await?;
+        self.paced(role, partition, redis::cmd("CASK.CHANGES").arg(partition).arg("FROM").arg(after)).await
+    }
+
+    /// Returns the position of a reader that begins now with all records of a partition. Merges collect old
+    /// tombstones while it reads, and those up to now are no gap: it never gets their keys.
+    pub(crate) async fn beginning(&mut self, partition: Partition) -> Result<Position, ClientError> {
+        let now = self.page(Role::Primary, partition, "$").await?;
+        Ok(Position::default().after_page(0, now.up_to).unwrap_or_default())
+    }
+
+    /// Returns a page of a round.
+    pub(crate) async fn page_of(&mut self, role: Role, turn: Turn) -> Result<Page, ClientError> {
+        self.paced(role, turn.partition, &turn.command()).await
+    }
+
+    async fn paced(&mut self, role: Role, partition: Partition, command: &Cmd) -> Result<Page, ClientError> {
+        let page = self.ask(role, partition, (command, true), read_page).await?;
         tokio::time::sleep(self.budget.take(cost(&page.records))).await;
         Ok(page)
+    }
+
+    /// Returns the parts of these partitions in a node's next round; none if it advises no rounds.
+    pub(crate) async fn next_round(
+        &mut self,
+        (node, role): (usize, Role),
+        asked: &[(Partition, Version)],
+    ) -> Result<Vec<Portion>, ClientError> {
+        let mut command = redis::cmd("CASK.CHANGES");
+        command.arg("AHEAD").arg(asked);
+        let portion = |(changes, newest, records)| Portion { changes, newest, records };
+        match self.client(node, role).await?.ask::<Option<Vec<(u64, u64, u64)>>>(&command).await {
+            Ok(portions) => Ok(portions.into_iter().flatten().map(portion).collect()),
+            Err(error) if error.may_pass() => Err(error),
+            // A release does not know the form.
+            Err(_) => Ok(Vec::new()),
+        }
     }
 
     /// Returns a first, short page of each of these partitions, with one round trip to each primary. Each has
@@ -159,22 +193,12 @@ impl Source {
         pages
     }
 
-    /// Returns number and hash of the live keys of a partition. The reading is not of one moment.
-    ///
-    /// # Errors
-    /// As [`Source::page`].
-    pub async fn sum(&mut self, partition: Partition) -> Result<ContentSum, ClientError> {
-        let (mut sum, mut after) = (ContentSum::default(), 0);
-        loop {
-            let mut command = redis::cmd("CASK.CHANGES");
-            command.arg(partition).arg("FROM").arg(after).arg("SUM");
-            let page = self.ask(Role::Primary, partition, (&command, true), read_sum).await?;
-            (sum, after) = (sum.plus(page.sum), page.up_to);
-            tokio::time::sleep(self.budget.take(page.bytes + page.sum.keys * RECORD_COST)).await;
-            if page.is_last {
-                return Ok(sum);
-            }
-        }
+    /// Returns a page of a partition's sum, from its primary.
+    pub(crate) async fn sum_page(&mut self, turn: Turn) -> Result<SumPage, ClientError> {
+        let page =
+            self.ask(Role::Primary, turn.partition, (turn.command().arg("SUM"), true), read_sum).await?;
+        tokio::time::sleep(self.budget.take(page.bytes + page.sum.keys * RECORD_COST)).await;
+        Ok(page)
     }
 
     /// Returns the time of the cluster, in milliseconds since 1970.
@@ -206,9 +230,7 @@ impl Source {
             let addr = self.cluster.nodes[node].clone();
             match delay::explained(&addr, self.try_node((node, role), command, &read)).await {
                 Err(error) if attempt < ATTEMPTS_MAX && error.may_pass() => {
-                    self.clients.remove(&(node, role));
-                    self.unknown_options.remove(&(node, role));
-                    self.failed.insert(node);
+                    self.note_failure((node, role));
                     attempt += 1;
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -217,8 +239,15 @@ impl Source {
         }
     }
 
+    /// Ends the connection to a node, and prefers the others from now on.
+    pub(crate) fn note_failure(&mut self, (node, role): (usize, Role)) {
+        self.clients.remove(&(node, role));
+        self.unknown_options.remove(&(node, role));
+        self.failed.insert(node);
+    }
+
     /// Returns the index of the node to ask about a partition.
-    fn node_for(&mut self, role: Role, partition: Partition) -> usize {
+    pub(crate) fn node_for(&mut self, role: Role, partition: Partition) -> usize {
         let nodes = self.cluster.nodes.len();
         if self.failed.len() >= nodes {
             self.failed.clear();
@@ -293,15 +322,15 @@ pub fn read_page(answer: Value) -> Option<Page> {
     Some(Page { records, up_to: number(&up_to)?, digest, horizon: number(&horizon)? })
 }
 
-/// A page of [`Source::sum`].
+/// A page of `CASK.CHANGES` with SUM.
 #[derive(Debug, PartialEq, Eq)]
-struct SumPage {
-    sum: ContentSum,
+pub(crate) struct SumPage {
+    pub(crate) sum: ContentSum,
     /// Bytes of the records that the node read for it.
-    bytes: u64,
+    pub(crate) bytes: u64,
     /// Version after which the next page begins.
-    up_to: Version,
-    is_last: bool,
+    pub(crate) up_to: Version,
+    pub(crate) is_last: bool,
 }
 
 fn read_sum(answer: Value) -> Option<SumPage> {

@@ -79,19 +79,30 @@ pub async fn as_task<T>(
     kind: &'static str,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
+    as_counted_task(addr, kind, &ProgressBar::hidden(), work).await
+}
+
+/// Does the same for work that shows its partitions in a progress bar, and clears the bar.
+pub(crate) async fn as_counted_task<T>(
+    addr: &Addr,
+    kind: &'static str,
+    bar: &ProgressBar,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     let (orders, mut order) = watch::channel(TaskOrder::Run);
-    let addr = addr.clone();
+    let (addr, progress) = (addr.clone(), bar.clone());
+    let total = bar.length().unwrap_or(0);
     // A task of its own, because the work may block this one.
     let reports = tokio::spawn(async move {
-        let mut report =
-            Report { addr: &addr, client: None, kind, id: format!("{kind}/{:08x}", *NUMBER), total: 0 };
+        let id = format!("{kind}/{:08x}", *NUMBER);
+        let mut report = Report { addr: &addr, client: None, kind, id, total: total as usize };
         while tokio::time::timeout(REPORT_EVERY, orders.closed()).await.is_err() {
-            if let Some(order) = report.send(0).await {
+            if let Some(order) = report.send(progress.position()).await {
                 orders.send_replace(order);
             }
         }
         if report.client.is_some() {
-            report.send(1).await;
+            report.send(total.max(1)).await;
         }
     });
     let mut work = Box::pin(work);
@@ -106,6 +117,7 @@ pub async fn as_task<T>(
         }
     };
     drop(order);
+    bar.finish_and_clear();
     reports.await?;
     result
 }

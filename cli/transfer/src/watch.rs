@@ -9,6 +9,7 @@
 //! A position is valid in one cluster only: `watch` rejects the state of another cluster, and ends if another
 //! one takes its addresses.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -23,6 +24,7 @@ use caskade_engine::options::Budget;
 use caskade_engine::slots::{Partition, all_partitions, partition_of};
 use caskade_engine::spaces::{Database, client_key};
 use caskade_kv::collection::{Kind, name_of};
+use indicatif::ProgressBar;
 use redis::cmd;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -37,9 +39,12 @@ use crate::export::line;
 use crate::members::{Copy, status};
 use crate::output::{Output, json_bytes};
 use crate::partitions::{Role, Source};
+use crate::rounds::{Reached, Turn, read_in_rounds};
 
 /// Interval of the looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Pages of a round that are requested at one time.
+const CONNECTIONS: usize = 8;
 /// Version above all others: the answer to it has the newest version of a partition.
 const NEWEST: &str = "$";
 
@@ -81,6 +86,17 @@ impl Selection<'_> {
             .filter(|key| is_shown && is_asked && key.name.starts_with(self.prefix))
     }
 
+    fn print(&mut self, records: &[Record], out: &mut Output) -> anyhow::Result<()> {
+        for record in records {
+            if let Some(key) = self.key_of(record) {
+                self.vacant.remove(&key.database);
+                let version = record.version + self.databases.version_offset(key.database);
+                out.line(&change(key, &Record { version, ..record.clone() }).to_string())?;
+            }
+        }
+        Ok(())
+    }
+
     fn spare(&self) -> Option<Database> {
         self.databases.moving().map(|moving| moving.spare)
     }
@@ -101,11 +117,8 @@ struct Look {
 
 /// Follows the changes until it is interrupted.
 pub async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let mut source = Source::several(addr, 1, &Budget::default())
-        .await?
-        .pop()
-        .context("there is no node to read from")?
-        .with_whole_strings();
+    let source = Source::several(addr, 1, &Budget::default()).await?.pop();
+    let mut source = source.context("there is no node to read from")?.with_whole_strings();
     let cluster_id = status(&mut Client::connect(addr).await?).await?.cluster_id;
     ensure!(!cluster_id.is_empty(), "{addr} belongs to no cluster yet; repeat the command when it serves");
     let databases = Client::connect(addr).await?.databases().await?;
@@ -121,7 +134,8 @@ pub async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyhow::Res
         vacant: BTreeSet::new(),
         databases,
     };
-    if positions.iter().all(|position| position.after == 0) {
+    let mut begins = positions.iter().all(|position| position.after == 0);
+    if begins {
         selection.begin_again();
     }
     let (mut nodes, mut saved) = (Vec::new(), Vec::new());
@@ -141,6 +155,10 @@ pub async fn run(addr: &Addr, args: &WatchArgs, out: &mut Output) -> anyhow::Res
                     swapped_ms = selection.databases.swapped_ms;
                     saved.clear();
                     selection.begin_again();
+                    begins = true;
+                }
+                if std::mem::take(&mut begins) {
+                    print_in_rounds(&source, &mut positions, &mut selection, out).await?;
                 }
                 let mut is_current = look.newest.len() == positions.len();
                 for (partition, newest) in look.newest {
@@ -246,19 +264,40 @@ async fn print(
         if page.up_to > newest && source.databases_epoch(partition).await? > selection.databases.epoch {
             return Ok(false);
         }
-        for record in &page.records {
-            if let Some(key) = selection.key_of(record) {
-                selection.vacant.remove(&key.database);
-                let version = record.version + selection.databases.version_offset(key.database);
-                out.line(&change(key, &Record { version, ..record.clone() }).to_string())?;
-            }
-        }
+        selection.print(&page.records, out)?;
         *position = next;
         // A partition with a busy string in pages never has a last page.
         if page.digest.is_some() || position.after >= newest {
             return Ok(true);
         }
     }
+}
+
+/// Prints all keys from the beginning, as far as the nodes advise rounds. Leaves a gap, and the records
+/// after a change of the databases, to [`print`].
+async fn print_in_rounds(
+    source: &Source,
+    positions: &mut [Position],
+    selection: &mut Selection<'_>,
+    out: &mut Output,
+) -> anyhow::Result<()> {
+    let epoch = selection.databases.epoch;
+    let printer = RefCell::new((positions, selection, out));
+    let read = async |source: &mut Source, turn: Turn| {
+        let at = usize::from(turn.partition);
+        let position =
+            if turn.after == 0 { source.beginning(turn.partition).await? } else { printer.borrow().0[at] };
+        let page = source.page_of(Role::Primary, turn).await?;
+        let next = position.after_page(page.up_to, page.horizon);
+        let is_valid = source.databases_epoch(turn.partition).await? <= epoch;
+        let Some(next) = next.filter(|_| is_valid) else { return Ok(None) };
+        let (positions, selection, out) = &mut *printer.borrow_mut();
+        selection.print(&page.records, out)?;
+        positions[at] = next;
+        Ok(Reached::of(&page))
+    };
+    let sources = (&mut vec![source.clone(); CONNECTIONS][..], Role::Primary);
+    read_in_rounds(sources, all_partitions().map(|it| (it, 0)), &ProgressBar::hidden(), read).await.map(drop)
 }
 
 fn change(Key { database, name }: Key, record: &Record) -> Value {

@@ -3,6 +3,8 @@
 //! An update compares keys and versions only. That suffices while a version has one content, so not after all
 //! nodes have started from older copies of their directories.
 
+use std::sync::Arc;
+
 use caskade_api::Status;
 use caskade_engine::ContentSum;
 use caskade_engine::options::Budget;
@@ -14,6 +16,7 @@ use crate::client::{Addr, Client};
 use crate::clock::block_in_place;
 use crate::members;
 use crate::partitions::Source;
+use crate::sums::Sums;
 use crate::task::each_partition;
 
 /// Connections that compare partitions concurrently.
@@ -44,19 +47,20 @@ pub(crate) async fn partitions_of_other_content(
     store: &Store,
     budget: &Budget,
 ) -> anyhow::Result<Vec<Partition>> {
+    let mut sources = Source::several(addr, CONNECTIONS, budget).await?;
+    let sums = Arc::new(Sums::begin(addr, what, &mut sources).await?);
     let store = store.clone();
     let compare = move |mut source: Source, partition| {
-        let store = store.clone();
+        let (store, sums) = (store.clone(), Arc::clone(&sums));
         async move {
             let now_ms = source.time_ms(partition).await?;
             let is_equal = match block_in_place(|| sum(&store, partition, now_ms)) {
-                Some(sum) => source.sum(partition).await? == sum,
+                Some(sum) => sums.finish(&mut source, partition).await? == sum,
                 None => false,
             };
             Ok((source, (!is_equal).then_some(partition)))
         }
     };
-    let sources = Source::several(addr, CONNECTIONS, budget).await?;
     Ok(each_partition(addr, what, sources, compare).await?.into_iter().flatten().collect())
 }
 

@@ -25,6 +25,7 @@ use crate::compare::tolerance::Tolerance;
 use crate::compare::{self, Compared};
 use crate::partitions::{Role, Source};
 use crate::router::Router;
+use crate::sums::Sums;
 use crate::task::each_partition;
 
 /// The comparison of one partition.
@@ -40,19 +41,21 @@ struct Comparison<'a> {
 /// Compares all wanted records with those of the cluster. `by_sums`: they have the same stored keys there.
 pub(super) async fn compare_all(addr: &Addr, wanted: Arc<Wanted>, by_sums: bool) -> anyhow::Result<Compared> {
     let mut sources = Vec::new();
+    let mut sums = None;
     if by_sums {
         sources = Source::several(addr, CONNECTIONS, &wanted.budget).await?;
+        sums = Some(Arc::new(Sums::begin(addr, "compare", &mut sources).await?));
     }
     let workers = (0..CONNECTIONS).map(|_| (sources.pop(), Routers::new(addr))).collect();
     let asked = Instant::now();
     let clock = ServerClock(asked, Client::connect(addr).await?.time_ms().await?);
     let compare = move |(mut source, mut routers): (Option<Source>, Routers), partition| {
-        let wanted = Arc::clone(&wanted);
+        let (wanted, sums) = (Arc::clone(&wanted), sums.clone());
         async move {
             let (compared, doubtful) = Default::default();
             let mut comparison = Comparison { wanted: &wanted, partition, clock, compared, doubtful };
-            match &mut source {
-                Some(source) => comparison.by_sums(source).await?,
+            match source.as_mut().zip(sums) {
+                Some((source, sums)) => comparison.by_sums(source, &sums).await?,
                 None => comparison.by_keys(&mut routers).await?,
             }
             let compared = comparison.finish(&mut routers).await?;
@@ -76,7 +79,7 @@ impl Comparison<'_> {
     }
 
     /// Compares the sum of the whole partition and, if that differs, reads it.
-    async fn by_sums(&mut self, source: &mut Source) -> anyhow::Result<()> {
+    async fn by_sums(&mut self, source: &mut Source, sums: &Sums) -> anyhow::Result<()> {
         let (wanted, partition) = (self.wanted, self.partition);
         let (now_ms, mut sum, mut records) = (source.time_ms(partition).await?, ContentSum::default(), 0);
         wanted.each(partition, |record| {
@@ -84,7 +87,7 @@ impl Comparison<'_> {
             records += 1;
             Ok(())
         })?;
-        if source.sum(partition).await? == sum {
+        if sums.finish(source, partition).await? == sum {
             self.compared = Compared { equal: sum.keys, expired: records - sum.keys, ..Compared::default() };
             return Ok(());
         }
