@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import statistics
 import time
 from collections.abc import Callable, Iterator
@@ -117,11 +118,25 @@ class Side:
 
 
 @contextlib.contextmanager
-def side(run: Run, volume: Volume, flags: str | None, of_kvrocks: str = "") -> Iterator[Side]:
+def machine_of(memory_bytes: int | None) -> Iterator[None]:
+    """Lets the nodes that start meanwhile see a machine with so little memory. Needs the volume's mount namespace."""
+    with contextlib.ExitStack() as stack:
+        if memory_bytes:
+            real, small = Path("/proc/meminfo"), new_folder(stack) / "meminfo"
+            small.write_text(re.sub(r"MemTotal: *\d+", f"MemTotal: {memory_bytes >> 10}", real.read_text()))
+            output("mount", "--bind", small, real)
+            stack.callback(output, "umount", real)
+        yield
+
+
+@contextlib.contextmanager
+def side(
+    run: Run, volume: Volume, flags: str | None, of_kvrocks: str = "", memory_bytes: int | None = None
+) -> Iterator[Side]:
     """Starts a node with these flags; without flags, Kvrocks."""
     with contextlib.ExitStack() as stack:
         own = replace(run, stack=stack)
-        with volume.as_home():
+        with volume.as_home(), machine_of(memory_bytes if flags is not None else None):
             node = None if flags is None else own.caskade(1, f"--disk-low 0 {flags}")
             servers = node.servers() if node else own.kvrocks(f"{KVROCKS} {of_kvrocks}")
         yield Side(volume, servers, node)
@@ -141,6 +156,9 @@ def volume_requests(run: Run, *, keys: int = 30_000, seconds: int = 5) -> None:
         ):
             with side(run, volume, flags) as server:
                 columns[-1] += measure(server)
+        # A node takes half of its machine's memory for the page cache.
+        with side(run, volume, None if flags is None else f"{flags} --memory-limit 0", "", keys * 2000) as server:
+            columns[-1] += server.walks(keys)[1:] if server.node else [None]
     rows = [
         (f"reads a second, with {keys // 5:,} unused hashes of 6 KB and {SETS_PER_S} small SETs a second", 100),
         ("milliseconds of a cached GET beside that", None),
@@ -150,6 +168,7 @@ def volume_requests(run: Run, *, keys: int = 30_000, seconds: int = 5) -> None:
         ("waits in a row for an HGETALL of 150 KB", 8),
         ("waits for an XRANGE of 100 entries", 8),
         ("waits for an LRANGE of 100 elements", 8),
+        ("reads for the backup, if the page cache has room for half of the data", 1500),
     ]
     run.table("", "Kvrocks", *PLACEMENTS)
     for (label, bound), *figures in zip(rows, *columns, strict=True):

@@ -8,6 +8,7 @@
 pub(crate) mod abandoned_pops;
 pub(crate) mod bursts;
 pub(crate) mod caches;
+pub(crate) mod cold_walks;
 pub(crate) mod counts;
 pub(crate) mod deliveries;
 mod draw;

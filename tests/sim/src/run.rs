@@ -126,6 +126,14 @@ pub fn run_scene(seed: u64, bug: &'static FormerBug) -> Result<Report, Failed> {
     on_virtual_time(seed, move || bug.play(StdRng::seed_from_u64(seed)))
 }
 
+/// Counts the disk reads of all walks and jobs. `tools`: the commands of `caskctl`.
+///
+/// # Errors
+/// One of them has no case, needs too many reads, or waits for the disk under a lock.
+pub fn run_cold_walks(is_together: bool, tools: Vec<String>) -> Result<Report, Failed> {
+    on_virtual_time(1, move || crate::resp::cold_walks::run(StdRng::seed_from_u64(1), is_together, tools))
+}
+
 fn on_virtual_time<F: Future<Output = Result<Report, Failed>>>(
     seed: u64,
     simulation: impl FnOnce() -> F + Send + 'static,

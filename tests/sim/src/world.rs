@@ -42,6 +42,8 @@ use crate::takeover::note_superseded;
 const CLUSTER: ClusterId = ClusterId::from_bytes([0xca; 16]);
 /// Size at which a data file is sealed, in bytes: a few hundred records.
 const MAX_FILE_SIZE: u64 = 64 << 10;
+/// Bytes for which the page cache of a node has room, by seed.
+const CACHEABLE_BYTES: [u64; 3] = [u64::MAX, u64::MAX, 1 << 10];
 /// Low mark of free space, in bytes: a few records.
 pub const DISK_LOW: u64 = 192 << 10;
 /// Minimum mark of free space, in bytes.
@@ -157,6 +159,10 @@ pub struct SimNode {
 /// The simulated cluster.
 pub struct World {
     cluster_id: ClusterId,
+    /// Changes the options of its stores.
+    tune: fn(&mut Options),
+    /// Bytes of data beyond which its nodes advise tools to read in rounds.
+    cacheable_bytes: u64,
     /// Beginning of the simulation.
     pub began: Instant,
     /// Randomness of the choice of faults.
@@ -243,7 +249,18 @@ impl World {
     }
 
     /// Does the same for one of several clusters. With a name of its own, it has right clocks.
-    pub(crate) fn named(cluster_id: ClusterId, seed: u64, shape: &Shape, mut settings: Settings) -> Self {
+    pub(crate) fn named(cluster_id: ClusterId, seed: u64, shape: &Shape, settings: Settings) -> Self {
+        Self::tuned(cluster_id, seed, shape, settings, |_| {})
+    }
+
+    /// Does the same with other options of the stores.
+    pub(crate) fn tuned(
+        cluster_id: ClusterId,
+        seed: u64,
+        shape: &Shape,
+        mut settings: Settings,
+        tune: fn(&mut Options),
+    ) -> Self {
         crate::machine::begin(Instant::now());
         let shape = &founding::apply_choices(shape, &mut settings);
         let mut rng = StdRng::seed_from_u64(seed);
@@ -287,6 +304,8 @@ impl World {
             weak_losses: 0,
             settings,
             reserve_bytes: 0,
+            tune,
+            cacheable_bytes: CACHEABLE_BYTES[(seed % CACHEABLE_BYTES.len() as u64) as usize],
             witness: (settings::has(Choice::Witness) && shape.nodes > 2).then(|| shape.nodes - 1),
             has_formed: false,
             are_neighbours_stopped: false,
@@ -379,6 +398,7 @@ impl World {
                 }
             };
         engine.await_kept_states();
+        engine.set_cacheable_bytes(self.cacheable_bytes);
         let damage = DamageFound::of(&recovery);
         if let Some(DamageFound { message, .. }) = &damage {
             self.note(&format!("the store of node {number} is damaged: {message}"));
@@ -632,6 +652,7 @@ impl World {
         options.background = false;
         options.budget = Budget::on_clock(0, caskade_node::host::instant);
         options.log_thread = false;
+        (self.tune)(&mut options);
         options
     }
 }

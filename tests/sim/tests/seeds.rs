@@ -363,3 +363,17 @@ fn planted_bugs_are_found() {
         std::fs::write(BUG_TABLE, found).unwrap();
     }
 }
+
+#[test]
+fn no_walk_or_job_needs_a_disk_read_for_each_key_or_reads_under_a_lock() {
+    // A test of `caskctl` shows that the groups of its help have all its commands.
+    let source = include_str!("../../../cli/src/args.rs");
+    let groups = source.split_once("const GROUPS").unwrap().1.split_once("];").unwrap().0;
+    let names = groups.split('"').skip(1).step_by(2).filter(|name| name.starts_with(char::is_lowercase));
+    let tools = Vec::from_iter(names.map(str::to_owned));
+    assert!(tools.contains(&"backup".to_owned()), "{tools:?}");
+    for is_together in [false, true] {
+        let failure = caskade_sim::run::run_cold_walks(is_together, tools.clone()).err();
+        assert_eq!(failure.map(|failed| failed.why), None, "together: {is_together}");
+    }
+}

@@ -4,7 +4,7 @@
 //! fault at the state that it needs, so any seed plays it. Each bug can be planted again, and its scene must
 //! then fail: that shows that the scene still reaches the mended code.
 
-mod cluster;
+pub(super) mod cluster;
 mod history;
 mod lone_writes;
 mod recoveries;

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_engine::SyncPolicy;
 use caskade_engine::slots::partition_of;
+use caskade_engine::{Options, SyncPolicy};
 use caskade_node::cluster::state::ClusterState;
 use caskade_node::config::Settings;
 use caskade_node::data::Plane;
@@ -30,15 +30,15 @@ const UNSYNCED_PAUSE: Duration = Duration::from_secs(3_600);
 
 /// The traces of the clusters of one scene.
 #[derive(Default)]
-pub(super) struct Traces(RefCell<Vec<Arc<Trace>>>);
+pub(in crate::resp) struct Traces(RefCell<Vec<Arc<Trace>>>);
 
 impl Traces {
-    pub(super) fn lines(&self) -> Vec<String> {
+    pub(in crate::resp) fn lines(&self) -> Vec<String> {
         self.0.borrow().iter().flat_map(|trace| trace.lines()).collect()
     }
 }
 
-pub(super) async fn sleep_ms(ms: u64) {
+pub(in crate::resp) async fn sleep_ms(ms: u64) {
     sleep(Duration::from_millis(ms)).await;
 }
 
@@ -48,8 +48,8 @@ async fn reach(what: &str, state: impl Future<Output = ()>) -> Result<(), String
 }
 
 /// A cluster that a scene disturbs step by step. Its clocks are right, and its messages take a fixed time.
-pub(super) struct SceneCluster {
-    pub(super) site: Site,
+pub(in crate::resp) struct SceneCluster {
+    pub(in crate::resp) site: Site,
 }
 
 impl SceneCluster {
@@ -59,6 +59,17 @@ impl SceneCluster {
         traces: &Traces,
         nodes: usize,
         settings: Settings,
+    ) -> Result<Self, String> {
+        Self::form_with(rng, traces, nodes, settings, |_| {}).await
+    }
+
+    /// Does the same with other options of the stores.
+    pub(in crate::resp) async fn form_with(
+        rng: &mut StdRng,
+        traces: &Traces,
+        nodes: usize,
+        settings: Settings,
+        tune: fn(&mut Options),
     ) -> Result<Self, String> {
         let shape = Shape {
             nodes,
@@ -71,7 +82,7 @@ impl SceneCluster {
             is_old: false,
         };
         let name = ClusterId::from_bytes([1 + traces.0.borrow().len() as u8; 16]);
-        let world = World::named(name, World::draw_seed(rng, false), &shape, settings);
+        let world = World::tuned(name, World::draw_seed(rng, false), &shape, settings, tune);
         world.network.fix_delay(Duration::from_millis(1));
         traces.0.borrow_mut().push(world.trace());
         let cluster = Self { site: Site::new(&Arc::new(Mutex::new(world)), Vec::new()) };
@@ -80,7 +91,7 @@ impl SceneCluster {
         Ok(cluster)
     }
 
-    pub(super) fn world(&self) -> parking_lot::MutexGuard<'_, World> {
+    pub(in crate::resp) fn world(&self) -> parking_lot::MutexGuard<'_, World> {
         self.site.world.lock()
     }
 
@@ -88,12 +99,12 @@ impl SceneCluster {
         self.world().nodes[node].id
     }
 
-    pub(super) fn apply(&self, faults: &[Fault]) {
+    pub(in crate::resp) fn apply(&self, faults: &[Fault]) {
         faults.iter().for_each(|fault| self.world().apply_fault(fault));
     }
 
     /// Returns the data plane of a running node.
-    pub(super) fn plane(&self, node: usize) -> Result<Arc<Plane>, String> {
+    pub(in crate::resp) fn plane(&self, node: usize) -> Result<Arc<Plane>, String> {
         let plane = self.world().nodes[node].process.as_ref().map(|it| Arc::clone(&it.node.plane));
         plane.ok_or_else(|| format!("node {node} does not run"))
     }
@@ -116,7 +127,7 @@ impl SceneCluster {
     }
 
     /// Starts a new node, and returns its number.
-    pub(super) fn join(&self) -> usize {
+    pub(in crate::resp) fn join(&self) -> usize {
         self.apply(&[Fault::Join]);
         self.world().nodes.len() - 1
     }
@@ -169,7 +180,7 @@ impl SceneCluster {
     }
 
     /// Sends commands through a node. Returns the reply to the last one, and fails if any has an error.
-    pub(super) async fn ask(&self, node: usize, commands: &str) -> Result<Reply, String> {
+    pub(in crate::resp) async fn ask(&self, node: usize, commands: &str) -> Result<Reply, String> {
         let replies = succeed(&mut self.site.connect_steadily(node)?, commands).await;
         replies.and_then(|mut replies| replies.pop()).ok_or_else(|| format!("{commands} fails"))
     }
@@ -180,7 +191,11 @@ impl SceneCluster {
     }
 
     /// Checks a condition each millisecond until it holds.
-    pub(super) async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), String> {
+    pub(in crate::resp) async fn until(
+        &self,
+        what: &str,
+        mut holds: impl FnMut() -> bool,
+    ) -> Result<(), String> {
         let polling = async {
             while !holds() {
                 sleep_ms(1).await;
@@ -207,7 +222,7 @@ impl SceneCluster {
     }
 
     /// Starts the nodes that do not run, and waits until each partition has its copies.
-    pub(super) async fn wait_whole(&self) -> Result<(), String> {
+    pub(in crate::resp) async fn wait_whole(&self) -> Result<(), String> {
         wait_healed(&self.site.world, &mut invariants::watched(), HEAL_MAX).await
     }
 }

@@ -1,0 +1,221 @@
+//! Counts the disk reads of every walk and background job, over data that exceed the page cache.
+//!
+//! No case may need a read for each key, or wait for the disk under a partition's lock. The cases run in the
+//! order of [`CASES`] on one cluster, and each begins with empty caches. The lists of the jobs and of the
+//! commands come from the code, so a new one fails the test until it has a case.
+
+mod jobs;
+mod walks;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use caskade_engine::options::Index;
+use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::Space;
+use caskade_node::api::backlog::Job;
+use caskade_node::config::Settings;
+use futures::future::LocalBoxFuture;
+use rand::rngs::StdRng;
+use tempfile::TempDir;
+
+use super::former_bugs::cluster::{SceneCluster, Traces, sleep_ms};
+use super::reply::Reply;
+use super::stage::demand;
+use crate::pace::{self, Pace};
+use crate::run::{Failed, Report};
+
+const KEYS: usize = 8_000;
+const VALUE_BYTES: usize = 500;
+/// Keys for each read that a case may make on all nodes together.
+const KEYS_PER_READ: usize = 20;
+/// Bytes for which the page cache of a node has room: a tenth of its data.
+const CACHEABLE_BYTES: u64 = 300 << 10;
+/// Rounds of the engine's thread after which it has freed all that it read ahead.
+const FORGETTING_ROUNDS: usize = 32;
+
+type Course = for<'a> fn(&'a ColdCluster) -> LocalBoxFuture<'a, Result<(), String>>;
+
+macro_rules! cases {
+    ($( $names:literal => $course:path, )+) => {
+        &[ $( ($names, |cluster| Box::pin($course(cluster))) ),+ ]
+    };
+}
+
+/// The jobs, the commands of nodes in upper case, and those of `caskctl`, each with the case that covers it.
+/// `export` copies as `backup` does, and `scan` is SCAN.
+const CASES: &[(&str, Course)] = cases! {
+    "SCAN scan" => walks::scan,
+    "SCAN" => walks::scan_by_type,
+    "KEYS" => walks::keys,
+    "DBSIZE RANDOMKEY CASK.CLUSTER CASK.DATABASES verify" => walks::counts,
+    "CASK.RANGE CASK.PREFIX" => walks::range,
+    "CASK.CHANGES CASK.MOMENT backup export" => walks::backup,
+    "backup" => walks::later_backup,
+    "backup" => walks::comparison_with_backup,
+    "watch" => walks::watch,
+    "bigkeys" => walks::largest_keys,
+    "scrub repair voters" => jobs::checks,
+    "healing" => jobs::healing,
+    "transactions merges hints tombstones history" => jobs::overwrites,
+    "database" => walks::change_of_placement,
+    "copies release" => jobs::join,
+    "eviction" => jobs::eviction,
+    "expiry" => jobs::expiry,
+    "FLUSHDB FLUSHALL" => walks::flush,
+    "sweep" => jobs::sweep,
+};
+
+/// The commands that walk no data of the nodes, with the reason.
+const NO_WALKS: &[(&str, &str)] = &[
+    ("get set del exists incr ttl expire mget mset key call shell bench", "the user names the keys"),
+    ("health status nodes ring tasks events top doctor logs slowlog hotkeys debug ping", "they show figures"),
+    (
+        "plan node wait config upgrade cluster partition CASK.BACKUP",
+        "they give orders, whose jobs have cases",
+    ),
+    ("playground cert hash-password completions man help store", "they ask no node"),
+    ("SWAPDB", "it exchanges two numbers"),
+    ("snapshot", "it links or copies whole files"),
+    ("import", "it writes keys of another server, and reads them by name"),
+    (
+        "restore CASK.HISTORY",
+        "they find keys in hints, and read a former value only for a key that has changed",
+    ),
+];
+
+/// Three nodes with [`KEYS`] strings that expire in a day.
+struct ColdCluster {
+    scene: SceneCluster,
+    is_together: bool,
+    backups: TempDir,
+    /// Reads of all disks, and those of them that waited under a partition's lock.
+    reads: Arc<[AtomicU64; 2]>,
+}
+
+impl ColdCluster {
+    async fn form(rng: &mut StdRng, traces: &Traces, is_together: bool) -> Result<Self, String> {
+        let mut settings = Settings::default();
+        // Otherwise the scrubber would read these small files again and again.
+        settings.scrub_bytes_per_s = 0;
+        settings.index = Index::Ordered;
+        let scene = SceneCluster::form_with(rng, traces, 3, settings, |options| {
+            options.max_file_size = 1 << 20;
+            options.merge_trigger_bytes = 1 << 19;
+            options.index = Index::Ordered;
+        });
+        let backups = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let cluster = Self { scene: scene.await?, is_together, backups, reads: Arc::default() };
+        if is_together {
+            cluster.ask("CASK.DATABASES TOGETHER 0").await?;
+        }
+        cluster.write_all("EX 86400").await?;
+        Ok(cluster)
+    }
+
+    async fn ask(&self, commands: &str) -> Result<Reply, String> {
+        self.scene.ask(0, commands).await
+    }
+
+    /// Sends a command for each of so many keys, in pipelines.
+    async fn for_keys(&self, count: usize, command: impl Fn(usize) -> String) -> Result<(), String> {
+        for numbers in Vec::from_iter(0..count).chunks(100) {
+            self.ask(&Vec::from_iter(numbers.iter().copied().map(&command)).join(";")).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_all(&self, options: &str) -> Result<(), String> {
+        self.for_keys(KEYS, |key| format!("SET key:{key} {key:0VALUE_BYTES$} {options}")).await
+    }
+
+    /// Empties the caches of all nodes, and counts their reads from now on.
+    fn cool(&self) {
+        for node in &self.scene.world().nodes {
+            let Some(process) = &node.process else { continue };
+            (0..FORGETTING_ROUNDS).for_each(|_| drop(process.machine.step(|| process.engine.run_once())));
+            process.engine.set_cacheable_bytes(CACHEABLE_BYTES);
+            node.disk.evict();
+            // Receipts are recent writes, which the page cache keeps.
+            all_partitions()
+                .for_each(|it| drop(process.engine.space_page(it, Space::Other, 0, KEYS, |_| false)));
+            let (reads, plane) = (Arc::clone(&self.reads), Arc::downgrade(&process.node.plane));
+            node.disk.watch_reads(move || {
+                let is_locked = plane.upgrade().is_some_and(|it| it.has_locked_partition());
+                reads[0].fetch_add(1, Ordering::Relaxed);
+                reads[1].fetch_add(is_locked.into(), Ordering::Relaxed);
+            });
+        }
+        self.reads.iter().for_each(|count| count.store(0, Ordering::Relaxed));
+    }
+
+    /// Waits for a state, for at most a minute.
+    async fn until(&self, what: &str, holds: impl Fn() -> bool) -> Result<(), String> {
+        for _ in 0..120 {
+            if holds() {
+                return Ok(());
+            }
+            sleep_ms(500).await;
+        }
+        Err(format!("it does not happen that {what}"))
+    }
+
+    /// Repeats a command until it has this reply, for at most a minute.
+    async fn until_reply(&self, command: &str, fits: impl Fn(&Reply) -> bool) -> Result<(), String> {
+        for _ in 0..120 {
+            if fits(&self.ask(command).await?) {
+                return Ok(());
+            }
+            sleep_ms(500).await;
+        }
+        Err(format!("{command} stays at {:?}", self.ask(command).await?))
+    }
+
+    /// Returns the commands about the keyspace that name no key.
+    async fn keyless_commands(&self) -> Result<Vec<String>, String> {
+        let mut found = Vec::new();
+        for name in texts(self.ask("ACL CAT keyspace").await?) {
+            let keys = format!("COMMAND GETKEYS {name} a 1 1");
+            let reply = self.scene.site.connect_steadily(0)?.ask(&keys).await;
+            if matches!(reply, Some(Reply::Error(text)) if text.contains("no key arguments")) {
+                found.push(name.to_uppercase());
+            }
+        }
+        demand(found.iter().any(|name| name == "SCAN"), || format!("SCAN is not among {found:?}"))?;
+        Ok(found)
+    }
+}
+
+fn texts(reply: Reply) -> Vec<String> {
+    match reply {
+        Reply::Text(text) => vec![text],
+        Reply::List(items) => items.into_iter().flat_map(texts).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Runs all cases, and prints their reads. `tools`: the commands of `caskctl`.
+pub(crate) async fn run(mut rng: StdRng, is_together: bool, tools: Vec<String>) -> Result<Report, Failed> {
+    pace::set(Pace::Fast);
+    let traces = Traces::default();
+    let checks = async {
+        let cluster = ColdCluster::form(&mut rng, &traces, is_together).await?;
+        let jobs = Job::ALL.iter().map(|job| job.name().to_owned());
+        let listed = CASES.iter().map(|(names, _)| names).chain(NO_WALKS.iter().map(|(names, _)| names));
+        let listed = Vec::from_iter(listed.flat_map(|names| names.split(' ')));
+        let all = jobs.chain(tools).chain(cluster.keyless_commands().await?);
+        let unlisted = all.filter(|name| !listed.contains(&name.as_str()));
+        let mut failures = Vec::from_iter(unlisted.map(|name| format!("{name} has no case")));
+        for (names, course) in CASES {
+            cluster.cool();
+            failures.extend(course(&cluster).await.err().map(|why| format!("{names}: {why}")));
+            let [reads, under_lock] = cluster.reads.each_ref().map(|count| count.load(Ordering::Relaxed));
+            let line = format!("{names}: {reads} reads for {KEYS} keys, {under_lock} under a lock");
+            cluster.scene.world().note(&line);
+            failures.extend((reads as usize > KEYS / KEYS_PER_READ || under_lock > 0).then_some(line));
+        }
+        demand(failures.is_empty(), || failures.join("; "))
+    };
+    checks.await.map_err(|why| Failed { why, trace: traces.lines() })?;
+    Ok(Report::default())
+}

@@ -1,0 +1,130 @@
+//! The background jobs of the nodes. Each case gives its jobs work for all keys, and waits until it is done.
+
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::Space;
+
+use super::{ColdCluster, KEYS, VALUE_BYTES, texts};
+use crate::faults::Fault;
+use crate::resp::former_bugs::cluster::sleep_ms;
+use crate::resp::reply::Reply;
+use crate::resp::stage::demand;
+
+/// Hashes that have pages.
+const HASHES: usize = 500;
+
+fn stores(cluster: &ColdCluster) -> Vec<Store> {
+    let world = cluster.scene.world();
+    world.nodes.iter().filter_map(|node| Some(node.process.as_ref()?.engine.clone())).collect()
+}
+
+fn sum(cluster: &ColdCluster, figure: impl Fn(&Store) -> u64) -> u64 {
+    stores(cluster).iter().map(figure).sum()
+}
+
+/// Lets a node do some work now, and waits for its end.
+async fn work(cluster: &ColdCluster, kind: &str) -> Result<(), String> {
+    let is_done = |answer: &Reply| texts(answer.clone()).concat().contains("\"running\":false");
+    cluster.ask(&format!("CASK.WORK {kind} NOW")).await?;
+    cluster.until_reply(&format!("CASK.WORK {kind}"), is_done).await
+}
+
+/// Merges until the nodes have dropped nine tenths of their tombstones.
+pub(super) async fn drop_tombstones(cluster: &ColdCluster) -> Result<(), String> {
+    let tombstones = || sum(cluster, |store| store.stats().tombstones);
+    let before = tombstones();
+    for _ in 0..20 {
+        sleep_ms(3_000).await;
+        stores(cluster).iter().for_each(|store| drop(store.merge()));
+        if tombstones() < before / 10 {
+            return Ok(());
+        }
+    }
+    Err(format!("{} of {before} tombstones stay", tombstones()))
+}
+
+pub(super) async fn checks(cluster: &ColdCluster) -> Result<(), String> {
+    work(cluster, "REPAIR").await?;
+    work(cluster, "SCRUB").await
+}
+
+/// One byte of a data file is wrong. The node restores its record, and replaces the file.
+pub(super) async fn healing(cluster: &ColdCluster) -> Result<(), String> {
+    let node = cluster.scene.site.copies_of("key:100").1[0];
+    let disk = cluster.scene.world().nodes[node].disk.clone();
+    let value = format!("key:100{:0VALUE_BYTES$}", 100);
+    let place = |path| {
+        let bytes = disk.read_file(&path).ok()?;
+        Some((bytes.windows(value.len()).position(|it| it == value.as_bytes())?, bytes, path))
+    };
+    let (at, mut bytes, path) = disk.files().into_iter().find_map(place).ok_or("no file has the key")?;
+    bytes[at + VALUE_BYTES] ^= 1;
+    disk.write_file(&path, &bytes).map_err(|error| error.to_string())?;
+    cluster.scene.ask(node, "CASK.WORK SCRUB NOW").await?;
+    cluster.until("the file is replaced", || !disk.files().contains(&path)).await
+}
+
+/// A node takes the place of another one, which drops all its copies.
+pub(super) async fn join(cluster: &ColdCluster) -> Result<(), String> {
+    let new = cluster.scene.join();
+    cluster.scene.wait_whole().await?;
+    let node = cluster.scene.site.copies_of("key:0").1.into_iter().find(|node| ![0, new].contains(node));
+    let node = node.unwrap_or(1);
+    let store = cluster.scene.plane(node)?.engine().clone();
+    cluster.scene.apply(&[Fault::Weight(node, 0)]);
+    cluster.until("the node has released its copies", || store.client_keys() == 0).await?;
+    cluster.scene.wait_whole().await
+}
+
+pub(super) async fn overwrites(cluster: &ColdCluster) -> Result<(), String> {
+    // Each file gets dead bytes, because a tombstone waits for the merges of all older files.
+    cluster
+        .for_keys(KEYS / 8, |key| format!("MSET key:{} {key:0VALUE_BYTES$} gone:{key} 1", 8 * key))
+        .await?;
+    cluster.for_keys(KEYS / 8, |key| format!("DEL gone:{key}")).await?;
+    // The reads of the clients' own commands do not count.
+    cluster.cool();
+    drop_tombstones(cluster).await?;
+    cluster.ask("CASK.CONFIG SET history_keep_s 2").await?;
+    sleep_ms(1_000).await;
+    cluster.for_keys(KEYS / 8, |key| format!("SET key:{key} {key:0VALUE_BYTES$}")).await?;
+    stores(cluster).iter().for_each(|store| drop(store.merge()));
+    let is_trimmed = |store: &Store| store.history_removed_ms() > 0;
+    cluster.until("a history is trimmed", || stores(cluster).iter().any(is_trimmed)).await?;
+    cluster.ask("CASK.CONFIG SET history_keep_s 0").await.map(drop)
+}
+
+pub(super) async fn eviction(cluster: &ColdCluster) -> Result<(), String> {
+    cluster.ask("CASK.DATABASES LIMIT 0 1M allkeys-lru").await?;
+    cluster.until_reply("DBSIZE", |size| matches!(size, Reply::Int(keys) if *keys < KEYS as i64 / 3)).await?;
+    cluster.ask("CASK.DATABASES LIMIT 0 OFF").await?;
+    // The other nodes learn that a little later.
+    sleep_ms(2_000).await;
+    Ok(())
+}
+
+/// The order of the expiries has nothing to do with that of the files.
+pub(super) async fn expiry(cluster: &ColdCluster) -> Result<(), String> {
+    let set = |key: usize| format!("SET key:{key} {key:0VALUE_BYTES$} PX {}", 120_000 + key * 7919 % 20_000);
+    cluster.for_keys(KEYS, set).await?;
+    cluster.cool();
+    let stored = sum(cluster, Store::client_keys);
+    demand(stored == 2 * KEYS as u64, || format!("the nodes have {stored} keys before any is due"))?;
+    sleep_ms(100_000).await;
+    cluster.until("all keys have expired", || sum(cluster, Store::client_keys) == 0).await
+}
+
+/// Writes beside unused hashes start passes, which must find the pages of a replaced one.
+pub(super) async fn sweep(cluster: &ColdCluster) -> Result<(), String> {
+    let fields = Vec::from_iter((0..60).map(|field| format!("{field} {field:0100}"))).join(" ");
+    cluster.for_keys(HASHES, |key| format!("HSET hash:{key} {fields}")).await?;
+    sleep_ms(20_000).await;
+    let anchors =
+        |store: &Store| all_partitions().map(|it| store.space_stats(it, Space::Roots).live_keys).sum();
+    demand(sum(cluster, anchors) == 2 * HASHES as u64, || "the hashes have no pages".to_owned())?;
+    cluster.cool();
+    cluster.for_keys(HASHES, |key| format!("SET small:{key} 1")).await?;
+    cluster.ask("SET hash:0 1").await?;
+    sleep_ms(20_000).await;
+    cluster.until("the pages are freed", || sum(cluster, anchors) < 2 * HASHES as u64).await
+}

@@ -1,0 +1,129 @@
+//! The walks of clients and of `caskctl`. Each checks that it has reached all keys.
+
+use std::collections::BTreeSet;
+
+use caskade_transfer::args::{BackupCommand, WatchArgs};
+use caskade_transfer::client::Addr;
+use caskade_transfer::exit::Exit;
+use caskade_transfer::output::Output;
+use caskade_transfer::{backup, largest, watch};
+use clap::Parser;
+
+use super::{ColdCluster, KEYS, VALUE_BYTES, texts};
+use crate::resp::former_bugs::cluster::sleep_ms;
+use crate::resp::reply::Reply;
+use crate::resp::stage::demand;
+
+fn has_all(keys: impl IntoIterator<Item = String>) -> Result<(), String> {
+    let count = BTreeSet::from_iter(keys).len();
+    demand(count == KEYS, || format!("it returns {count} keys"))
+}
+
+pub(super) async fn scan(cluster: &ColdCluster) -> Result<(), String> {
+    scan_with(cluster, 100, "").await?;
+    // Such pages take whole partitions.
+    scan_with(cluster, 1_000, "").await
+}
+
+/// Hints have no types, so the nodes read the stretches of their files.
+pub(super) async fn scan_by_type(cluster: &ColdCluster) -> Result<(), String> {
+    scan_with(cluster, 100, "TYPE string").await
+}
+
+async fn scan_with(cluster: &ColdCluster, count: usize, options: &str) -> Result<(), String> {
+    let mut keys = Vec::new();
+    let mut cursor = "0".to_owned();
+    loop {
+        let mut page = texts(cluster.ask(&format!("SCAN {cursor} COUNT {count} {options}")).await?);
+        cursor = page.remove(0);
+        demand(page.len() <= count * 5 / 4, || format!("COUNT {count} gives {} keys", page.len()))?;
+        keys.extend(page);
+        if cursor == "0" {
+            return has_all(keys);
+        }
+    }
+}
+
+pub(super) async fn keys(cluster: &ColdCluster) -> Result<(), String> {
+    has_all(texts(cluster.ask("KEYS *").await?))
+}
+
+/// `caskctl verify` compares the digests.
+pub(super) async fn counts(cluster: &ColdCluster) -> Result<(), String> {
+    let commands = "RANDOMKEY; CASK.CLUSTER GETKEYSINSLOT 7 100; CASK.DATABASES; CASK.DIGESTS; DBSIZE";
+    let size = cluster.ask(commands).await?;
+    demand(size == Reply::Int(KEYS as i64), || format!("DBSIZE is {size:?}"))
+}
+
+pub(super) async fn range(cluster: &ColdCluster) -> Result<(), String> {
+    for command in ["CASK.RANGE - + LIMIT 10000", "CASK.PREFIX key: LIMIT 10000"] {
+        has_all(texts(cluster.ask(command).await?).into_iter().filter(|key| key.starts_with("key:")))?;
+    }
+    Ok(())
+}
+
+async fn run_backup(cluster: &ColdCluster, command: &str, options: &[&str]) -> Result<(), String> {
+    #[derive(Parser)]
+    struct Line {
+        #[command(subcommand)]
+        command: BackupCommand,
+    }
+    let folder = cluster.backups.path().to_string_lossy();
+    let words = ["backup", command, &folder, "--rate", "full"].into_iter().chain(options.iter().copied());
+    let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
+    let target = cluster.scene.site.target(0).into();
+    let exit = Box::pin(backup::run(&line.command, &target, &mut Output::unseen())).await;
+    let exit = exit.map_err(|error| format!("{error:#}"));
+    demand(exit == Ok(Exit::Done), || format!("{command} ends with {exit:?}"))
+}
+
+pub(super) async fn backup(cluster: &ColdCluster) -> Result<(), String> {
+    run_backup(cluster, "create", &[]).await
+}
+
+/// The nodes forget a deletion in each partition, so the backup must copy all of them again.
+pub(super) async fn later_backup(cluster: &ColdCluster) -> Result<(), String> {
+    cluster.for_keys(KEYS / 8, |key| format!("SET gone:{key} 1")).await?;
+    run_backup(cluster, "create", &[]).await?;
+    cluster.for_keys(KEYS / 8, |key| format!("DEL gone:{key}")).await?;
+    super::jobs::drop_tombstones(cluster).await?;
+    cluster.cool();
+    run_backup(cluster, "create", &[]).await
+}
+
+pub(super) async fn comparison_with_backup(cluster: &ColdCluster) -> Result<(), String> {
+    run_backup(cluster, "restore", &["--dry-run"]).await
+}
+
+pub(super) async fn watch(cluster: &ColdCluster) -> Result<(), String> {
+    let addr = Addr::of(cluster.scene.site.target(0)).await;
+    let args = WatchArgs { prefix: "key:".into(), all: true, state: None };
+    let mut out = Output::unseen();
+    tokio::select! {
+        biased;
+        ended = Box::pin(watch::run(&addr, &args, &mut out)) => return Err(format!("it ends: {ended:?}")),
+        () = sleep_ms(5_000) => {}
+    }
+    has_all(out.into_text().lines().map(str::to_owned))
+}
+
+pub(super) async fn largest_keys(cluster: &ColdCluster) -> Result<(), String> {
+    cluster.ask(&format!("SET key:77 {:01$} KEEPTTL", 0, VALUE_BYTES + 50)).await?;
+    let addr = Addr::of(cluster.scene.site.target(0)).await;
+    let found = Box::pin(largest::candidates(&addr, 1)).await.map_err(|error| format!("{error:#}"))?;
+    demand(found == Some(vec![b"key:77".to_vec()]), || format!("it finds {found:?}"))
+}
+
+pub(super) async fn change_of_placement(cluster: &ColdCluster) -> Result<(), String> {
+    cluster.scene.site.run_mover(0, 0, !cluster.is_together).await?;
+    cluster.until_reply("DBSIZE", |size| *size == Reply::Int(KEYS as i64)).await
+}
+
+pub(super) async fn flush(cluster: &ColdCluster) -> Result<(), String> {
+    cluster.write_all("").await?;
+    // Only a database that shares its partitions is emptied key by key.
+    cluster.for_keys(KEYS / 8, |key| format!("SELECT 1; SET other:{key} 1")).await?;
+    cluster.cool();
+    let size = cluster.ask("FLUSHDB; FLUSHALL; DBSIZE").await?;
+    demand(size == Reply::Int(0), || format!("DBSIZE is {size:?}"))
+}
