@@ -36,7 +36,7 @@ use crate::channels::Message;
 use crate::databases::Namespace;
 use crate::disk::DiskState;
 use crate::id::{Epoch, Partition, Term};
-use crate::kv::{Failure, Operation, Outcome, Wait};
+use crate::kv::{Failure, Once, Operation, Outcome, Wait};
 use crate::partition::{Looks, Place, Rejection, Seen};
 use crate::tracking::Invalidation;
 
@@ -345,6 +345,8 @@ pub(super) enum Request {
     ShownTime(u64),
     /// Concerns the messages of the sender's transactions. Protocol 5.
     Publisher(super::publishers::Notice),
+    /// Execute a piece of a pipeline in a group of this node, with its receipt. Protocol 6.
+    Delegate(Box<Once>),
 }
 
 /// The partitions that a flush asks one node to empty.

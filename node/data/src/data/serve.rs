@@ -10,6 +10,7 @@ use super::durability::SYNC;
 use super::key_range::KeyRange;
 use super::message::{Answer, Counted, Listing, MESSAGE_BYTES_MAX, Request};
 use super::plane::Plane;
+use super::route::Driver;
 use super::shared::full;
 use super::walk::{Awaited, Walker};
 use crate::databases::Namespace;
@@ -42,6 +43,11 @@ impl Plane {
             Ok(Request::Empty(asked)) => {
                 return self
                     .answer_later(reply, |plane| async move { plane.walker.local_empty(asked).await });
+            }
+            Ok(Request::Delegate(piece)) => {
+                return self.answer_later(reply, |plane| async move {
+                    Driver::execute_for_peer(&plane.committer, *piece).await
+                });
             }
             Ok(Request::Look(looks)) => self.committer.reader.look_for_peer(&looks),
             Ok(Request::KeysPage { partition, from, limit }) => {

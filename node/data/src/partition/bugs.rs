@@ -52,5 +52,9 @@ caskade_engine::planted_bugs! {
         DoubtOutlastsFailover,
         /// R17: a merge skips the votes of a copy if the primary has written its journal since the loss.
         NewJournalHidesVotes,
+        /// Pipelines on skewed keys run in many small groups, which take each other's locks.
+        HotKeysSplitQueues,
+        /// R7: an entry node executes a delegated piece whose answer it has lost, without its receipt.
+        LostPieceRunsAgain,
     }
 }

@@ -88,7 +88,7 @@ pub(crate) use need::{KeptRoom, Need};
 pub(crate) use origin::{Origin, position_of_share};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
-pub(crate) use receipts::{popped, returns_to};
+pub(crate) use receipts::{bars_request, popped, receipt_of, returns_to};
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};

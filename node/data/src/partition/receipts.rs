@@ -16,8 +16,8 @@ use super::transaction::{BATCH_BYTES_MAX, SENT_BYTES_MAX, TOO_MUCH, batch_bytes,
 use crate::id::Partition;
 use crate::kv::collection::name_of;
 use crate::kv::{
-    Call, Effect, Failure, Once, Operation, Outcome, Purpose, RETURN_FUNCTION, Reply, SHORT_COST_MAX, Step,
-    Transaction,
+    Call, Effect, Entry, Failure, Once, Operation, Outcome, Purpose, RETURN_FUNCTION, Reply, SHORT_COST_MAX,
+    Step, Transaction,
 };
 use crate::mutation::{Mutation, planted};
 
@@ -57,16 +57,16 @@ impl Receipt {
         is_large && self.encode().is_none_or(|encoded| encoded.len() as u64 > SENT_BYTES_MAX)
     }
 
-    /// Returns its record; without the outcome if that does not fit.
     fn record(&self, once: &Once, now: &Conditions) -> Record {
-        let fits =
-            |value: &Bytes| value.len() <= RECEIPT_BYTES_MAX && value.len() as u64 <= now.value_bytes_max;
+        record(once.key.clone(), self.effect(once, now.value_bytes_max))
+    }
+
+    /// Returns its write; without the outcome if that does not fit.
+    fn effect(&self, once: &Once, value_bytes_max: u64) -> Effect {
+        let fits = |value: &Bytes| value.len() <= RECEIPT_BYTES_MAX && value.len() as u64 <= value_bytes_max;
         let bare = || Self { number: self.number, ..Self::default() }.encode().unwrap_or_default();
         let (value, expiry_ms) = (self.encode().filter(fits), once.until_ms.saturating_add(OUTLASTS_MS));
-        record(
-            once.key.clone(),
-            Effect::Write { value: value.unwrap_or_else(bare), user_flags: 0, expiry_ms },
-        )
+        Effect::Write { value: value.unwrap_or_else(bare), user_flags: 0, expiry_ms }
     }
 
     /// Returns the transaction that puts the elements of its pop back.
@@ -79,6 +79,16 @@ impl Receipt {
         elements.iter().for_each(|element| add_texts(element, &mut args));
         Some(Transaction::of(Call { args, key_places: vec![1], writes: true, ..Call::default() }.into()))
     }
+}
+
+/// Returns the write of the receipt of a request that the driver has executed.
+pub(crate) fn receipt_of(once: &Once, outcome: Outcome, value_bytes_max: u64) -> Effect {
+    Receipt { number: once.number, outcome: Some(outcome), undo: None }.effect(once, value_bytes_max)
+}
+
+/// Returns whether the stored receipt of its lane keeps a request from being executed.
+pub(crate) fn bars_request(stored: Option<&Entry>, once: &Once) -> bool {
+    stored.is_some_and(|entry| Receipt::decode(&entry.value).is_none_or(|it| it.number >= once.number))
 }
 
 /// Returns the key to which the elements in a record may still return, if it is the receipt of a pop.

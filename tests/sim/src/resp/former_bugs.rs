@@ -5,6 +5,7 @@
 //! then fail: that shows that the scene still reaches the mended code.
 
 pub(super) mod cluster;
+mod crowds;
 mod history;
 mod lone_writes;
 mod recoveries;
@@ -62,6 +63,8 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::PublishesBeforeTail => replication::write_overtakes_the_tail,
     Mutation::HeadBeforePages => replication::append_fails_before_the_copy_of_its_key,
     DataBug::AbandonedLockStays => requests::transaction_gives_up_behind_a_lock,
+    DataBug::HotKeysSplitQueues => crowds::pipelines_of_all_nodes_share_their_locks_and_votes,
+    DataBug::LostPieceRunsAgain => crowds::node_fails_with_the_pieces_of_others,
     DataBug::ListsWithoutState => requests::new_node_lists_another_database,
     DataBug::DatesByGuess => requests::rebooted_node_with_a_wrong_clock_dies_at_a_pop,
     DataBug::NewMemberMissesSilently => requests::node_publishes_before_it_knows_a_new_member,

@@ -14,6 +14,7 @@ use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::crowd::Crowd;
 use crate::host::Host;
 use crate::id::Partition;
 use crate::mutation::{Mutation, planted};
@@ -39,6 +40,8 @@ pub(crate) struct Contention {
     pub(super) contended: Marks,
     /// The partitions for which a transaction has lately waited in vain.
     pub(crate) stalled: Marks,
+    /// The gates whose primaries have lately not executed a delegated piece.
+    pub(crate) declined: Marks,
     /// Narrow transactions have their own permits, so that they never queue behind bulk loads.
     narrow: Arc<Semaphore>,
     wide: Arc<Semaphore>,
@@ -58,6 +61,7 @@ impl Contention {
             queues: Mutex::default(),
             contended: Marks::new(host),
             stalled: Marks::new(host),
+            declined: Marks::new(host),
             narrow: Arc::new(Semaphore::new(permits)),
             wide: Arc::new(Semaphore::new(permits)),
             round_us: AtomicU64::new(0),
@@ -93,9 +97,15 @@ pub(crate) struct Queues {
     /// By the hash of a key: its queue, and the number of its uses there.
     pub(crate) keys: HashMap<u64, (u64, usize)>,
     pub(crate) numbers: u64,
+    pub(crate) crowd: Crowd,
 }
 
 impl Queues {
+    /// Returns the number of the members that wait in a queue.
+    pub(crate) fn waiting(&self, number: u64) -> usize {
+        self.by_number.get(&number).map_or(0, |queue| queue.members.len())
+    }
+
     /// Ends uses of keys.
     pub(crate) fn release(&mut self, hashes: &[u64]) {
         for hash in hashes {

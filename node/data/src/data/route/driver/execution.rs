@@ -26,7 +26,11 @@ impl Driver {
     /// Executes the first members of a group, and removes them from it. At least one member leaves, unless
     /// the group has waited for keys that none of them needs any more.
     pub(super) async fn execute_group(&self, committer: &Arc<Committer>, group: &mut Group) {
-        let abort = match self.attempt_until_done(group).await {
+        let began: Instant = Instant::now();
+        let ended: Result<Results, Halt> = self.attempt_until_done(group).await;
+        // Also after a failure: on slow links, no wide group may succeed without a gate.
+        group.renew_crowd(if ended.is_ok() { began.elapsed() } else { Duration::ZERO });
+        let abort = match ended {
             Ok(results) => {
                 let members = group.take(0..results.len());
                 committer.shared.note_uses(members.iter().flat_map(|member| member.keys()));
@@ -69,7 +73,7 @@ impl Driver {
         let (mut attempts, mut needs) = (0, 0);
         let mut deadline = Instant::now() + self.site.timeout();
         loop {
-            let is_plain = group.members.iter().all(|member| member.work.is_plain());
+            let is_plain = group.is_plain();
             if attempts >= if is_plain && !self.heavy.is_set() { 1 } else { ATTEMPTS_MIN }
                 && Instant::now() >= deadline
             {

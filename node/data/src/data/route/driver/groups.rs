@@ -1,8 +1,10 @@
 //! Lets the transactions of this node that share a key commit together, in *groups*.
 //!
-//! Work joins the queue in which its busiest known key is running or waiting. One task serves a queue, group
-//! after group, and a group takes members until it has its first locks. The members come from different
-//! requests in flight, so any order of them is right. Invariants: a queue has an entry while its task runs.
+//! Work joins the queue of the *crowd* if it has a hot key, or else that in which its busiest known key is
+//! running or waiting. One task serves a queue, group after group, and a group takes members until it has its
+//! first locks. The members come from different requests in flight, so any order of them is right.
+//!
+//! Invariants: a queue has an entry while its task runs.
 //! A member that has to wait for a partition leaves for a queue of those that wait for the same key, and only
 //! those who need its keys stay behind a slow group (rule R26). The limits on clients and on waiting requests
 //! bound the queues.
@@ -15,20 +17,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::delegation::guard_of;
 use super::store::Driver;
 use super::work::{Ended, Part, Piece, Presence, Work};
 use super::workspace::Abort;
 use crate::data::route::commit::committer::Committer;
 use crate::data::route::commit::contention::Queue;
+use crate::data::route::commit::crowd::{Gathering, HotKeys};
+use crate::data::route::commit::hold::Hold;
 use crate::data::route::commit::ordered::Ordered;
 use crate::data::route::way::Placement as _;
 use crate::host::Heavy;
 use crate::id::Partition;
 use crate::kv::Failure;
 use crate::mutation::{Mutation, planted};
+use crate::partition::DataBug;
 
 /// Upper bounds of the parts, and of the bytes of the steps, up to which a group takes further members.
 const GROUP_PARTS_MAX: usize = 2048;
@@ -45,7 +51,7 @@ pub(super) struct Member {
     pub(super) work: Arc<Work>,
     pub(super) piece: Piece,
     pub(super) reply: oneshot::Sender<Ended>,
-    /// The undeclared keys that its runs have used.
+    /// The undeclared keys that its runs have used, or those of its receipt.
     pub(super) found: Vec<Bytes>,
     /// A partition for which it waits before it takes any other lock.
     pub(super) home: Option<Partition>,
@@ -70,10 +76,10 @@ impl Member {
         let (reply, ended) = oneshot::channel();
         let member = Self {
             is_long: work.parts.iter().any(|part| matches!(part, Part::Body(body) if body.is_long())),
+            found: work.receipt.iter().flat_map(|it| [guard_of(it), it.key.clone()]).collect(),
             work,
             piece,
             reply,
-            found: Vec::new(),
             home: None,
             stalls: 0,
             lost_turns: 0,
@@ -131,6 +137,59 @@ impl Group {
         self.queue.is_some()
     }
 
+    /// Returns whether all its members consist of steps.
+    pub(super) fn is_plain(&self) -> bool {
+        self.members.iter().all(|member| member.work.is_plain())
+    }
+
+    pub(super) fn hot_keys(&self) -> Option<HotKeys> {
+        HotKeys::of(self.members.iter().flat_map(|member| member.work.keys()))
+    }
+
+    /// Lets a wide group of plain members, some of this node, lead later work on its hot keys into its queue.
+    /// `took`: the time of its commit, or zero if its clients get no reply yet.
+    pub(super) fn renew_crowd(&self, took: Duration) {
+        let Some((committer, number)) = &self.queue else { return };
+        let may_lead: bool = self.members.len() > 1
+            && self.is_plain()
+            && self.members.iter().any(|member| member.work.receipt.is_none())
+            && !DataBug::HotKeysSplitQueues.is_planted();
+        let Some(keys) = may_lead.then(|| self.hot_keys()).flatten() else { return };
+        let parts: usize = self.members.iter().map(|member| member.work.parts.len()).sum();
+        let fitting: usize = GROUP_PARTS_MAX * self.members.len() / parts.max(1);
+        let mut table = committer.contention.queues.lock();
+        let clients: usize = self.members.len() + table.waiting(*number);
+        let gathering = Gathering {
+            members: clients.min(fitting),
+            until: Instant::now() + took.min(committer.contention.patience()) / 2,
+        };
+        table.crowd.renew(*number, keys, gathering);
+    }
+
+    /// If its queue has the crowd, waits for its clients and for the gate, and takes the members that arrive.
+    async fn pass_gate(&mut self, committer: &Arc<Committer>) -> Option<Hold> {
+        let (_, number): &(Arc<Committer>, u64) = self.queue.as_ref()?;
+        let (partition, gathering): (Partition, Gathering) =
+            committer.contention.queues.lock().crowd.turn_of(*number)?;
+        drop(timeout_at(gathering.until, self.gather(gathering.members)).await);
+        let gate: Option<Hold> = committer.pass_gate(partition).await;
+        self.admit(None);
+        gate
+    }
+
+    /// Waits until it could have so many members.
+    async fn gather(&self, members: usize) {
+        let Some((committer, number)) = &self.queue else { return };
+        let lacks_members = || {
+            let table = committer.contention.queues.lock();
+            let queue: &Queue = table.by_number.get(number)?;
+            (self.members.len() + queue.members.len() < members).then(|| Arc::clone(&queue.arrivals))
+        };
+        while let Some(arrivals) = lacks_members() {
+            arrivals.notified().await;
+        }
+    }
+
     /// Keeps the queue while it has unpublished commits: until work waits, and another commit may follow.
     async fn keep_turn(&mut self) {
         let Some((committer, number)) = &self.queue else { return };
@@ -171,6 +230,15 @@ impl Group {
         self.members.len() > 1 || self.members.iter().any(|member| member.work.can_divide())
     }
 
+    /// Begins the next group of its queue. Returns whether that has members.
+    fn begin_turn(&mut self) -> bool {
+        if let Some((committer, number)) = &self.queue {
+            self.turn += 1;
+            committer.contention.queues.lock().by_number.entry(*number).or_default().turns = self.turn;
+        }
+        self.admit(None) || !self.members.is_empty()
+    }
+
     /// Takes waiting members. Returns whether there were any. `hides`: whether its locks hide their keys, if
     /// it has locks already.
     pub(super) fn admit(&mut self, hides: Option<bool>) -> bool {
@@ -179,11 +247,9 @@ impl Group {
         let mut parts: usize = self.members.iter().map(|member| member.work.parts.len()).sum();
         let mut bytes: u64 = self.members.iter().map(|member| member.work.bytes()).sum();
         let mut has_early_reads = self.has_early_reads();
-        let mut is_plain = self.members.iter().all(|member| member.work.is_plain());
+        let mut is_plain = self.is_plain();
         let mut table = committer.contention.queues.lock();
-        let Queue { members: waiting, turns, .. } = table.by_number.entry(*number).or_default();
-        *turns += u64::from(hides.is_none());
-        self.turn = *turns;
+        let Queue { members: waiting, .. } = table.by_number.entry(*number).or_default();
         while let Some(next) = waiting.front().and_then(|it| it.downcast_ref::<Member>()) {
             parts += next.work.parts.len();
             bytes += next.work.bytes();
@@ -291,19 +357,23 @@ impl Driver {
                 Vec::from_iter(member.keys().find(|key| partition_of(key) == home).map(|key| !xxh3_64(key)))
             }
         };
+        let may_join_crowd: bool = member.work.is_plain();
         let mut table = committer.contention.queues.lock();
-        let busiest =
-            member.claims.iter().filter_map(|hash| table.keys.get(hash)).max_by_key(|(_, uses)| *uses);
-        let found = busiest.map(|(number, _)| *number);
+        let found: Option<u64> =
+            table.crowd.queue_of(&member.claims).filter(|_| may_join_crowd).or_else(|| {
+                let known = member.claims.iter().filter_map(|hash| table.keys.get(hash));
+                known.max_by_key(|(_, uses)| *uses).map(|(number, _)| *number)
+            });
         table.numbers += 1;
         let number = found.unwrap_or(table.numbers);
+        let has_task: bool = table.by_number.contains_key(&number);
         table.claim(number, &mut member.claims);
         let queue = table.by_number.entry(number).or_default();
         member.turns_before = queue.turns;
         queue.members.push_back(Box::new(member));
         queue.arrivals.notify_one();
         drop(table);
-        if found.is_none() {
+        if !has_task {
             self.start(
                 committer,
                 Group {
@@ -369,6 +439,9 @@ impl Driver {
     /// key of another waiting member.
     fn relieve(&self, committer: &Arc<Committer>, number: u64) {
         let mut table = committer.contention.queues.lock();
+        table.numbers += 1;
+        let fresh: u64 = table.numbers;
+        table.crowd.change_queue(number, fresh);
         let Some(queue) = table.by_number.get_mut(&number) else { return };
         let waiting = queue.members.drain(..).filter_map(|it| it.downcast::<Member>().ok());
         let mut waiting = Vec::from_iter(waiting);
@@ -393,14 +466,16 @@ impl Driver {
         let node = Arc::clone(committer);
         committer.shared.host.spawn_here(async move {
             let queue = group.queue.clone();
-            while group.admit(None) || !group.members.is_empty() {
+            while group.begin_turn() {
                 if group.dismiss_deserted(false) {
                     continue;
                 }
                 let driver = Self { heavy: Heavy::default(), ..watcher.clone() };
                 let committer = Arc::clone(&node);
                 let mut executed = pin!(driver.heavy.clone().run(&host, async move {
+                    let gate: Option<Hold> = group.pass_gate(&committer).await;
                     driver.execute_group(&committer, &mut group).await;
+                    drop(gate);
                     group.keep_turn().await;
                     group
                 }));

@@ -16,7 +16,7 @@ use crate::data::route::commit::ordered::Ordered;
 use crate::data::route::commit::rounds::WAVE_KEYS;
 use crate::data::route::commit::two_phase::Terms;
 use crate::kv::staging::Plan;
-use crate::kv::{Concluded, Failure, Outcome};
+use crate::kv::{Concluded, Effect, Failure, Outcome};
 use crate::mutation::{Mutation, planted};
 
 /// Factor of the patience for which votes may take. An abort wastes more than the end of a wait for locks.
@@ -125,6 +125,7 @@ impl Attempt<'_> {
 
     /// Commits the last round, and sends its messages.
     async fn commit(&mut self, mut hold: Hold, mut results: Results) -> Result<Results, Halt> {
+        let mut receipts: Vec<(Bytes, Effect)> = self.receipts(&results);
         let mut outcomes = Vec::new();
         let counts = self.take_outcomes(&mut results, &mut outcomes);
         let mut draft = self.workspace.lock().take_draft();
@@ -144,6 +145,7 @@ impl Attempt<'_> {
             self.driver.heavy.leave_thread().await;
             held(hold.stage(plan, &mut effects).await)?;
         }
+        effects.append(&mut receipts);
         let messages = messages_of(&results);
         let mut receivers = Vec::new();
         let only_reads = !self.workspace.lock().has_writing_step;

@@ -3,11 +3,10 @@
 //! Invariant (rule R26): an attempt waits without a bound only while it has no lock, and while nobody who
 //! could go on waits behind it. Any other wait ends with its patience, and the group is then divided.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use futures::FutureExt as _;
 use tokio::sync::OwnedSemaphorePermit;
@@ -82,16 +81,7 @@ impl Attempt<'_> {
 
     /// Returns the partition of the key that its parts name most often, if they name any twice.
     fn hottest(&self) -> Option<Partition> {
-        let mut uses = BTreeMap::<&Bytes, usize>::new();
-        self.group
-            .members
-            .iter()
-            .flat_map(|it| it.work.keys())
-            .for_each(|key| *uses.entry(key).or_default() += 1);
-        uses.into_iter()
-            .filter(|(_, uses)| *uses > 1)
-            .max_by_key(|(_, uses)| *uses)
-            .map(|(key, _)| partition_of(key))
+        self.group.hot_keys().map(|keys| keys.hottest)
     }
 
     /// Returns whether its locks should hide their keys. Scripts on many keys mostly write only some.

@@ -4,9 +4,10 @@
 //! An [`attempt`] evaluates the parts in a [`workspace`]. That takes keys, [`pages`] and answers of other
 //! nodes from its [`inputs`], which reach the cluster through a [`store`] and a [`site`]. An attempt runs
 //! [`locked`], after [`locking`] its keys, or [`lockless`] on old peers and other stores. Lua and RESP stay
-//! outside: they are behind the trait [`Body`].
+//! outside: they are behind the trait [`Body`]. Pieces on hot keys move to one node by [`delegation`].
 
 mod attempt;
+mod delegation;
 mod execution;
 mod groups;
 mod inputs;

@@ -65,13 +65,18 @@ impl Driver {
                 let _ = run.await;
             }
         }
+        if piece.as_ref().is_some_and(|piece| piece.after.is_none())
+            && let Some(done) = Self::delegate(committer, &work).await?
+        {
+            return Ok(Some(done));
+        }
         match piece {
             Some(piece) => self.order(Arc::new(work), piece).await,
             None => self.execute_locked(work).await,
         }
     }
 
-    async fn execute_locked(&self, work: Work) -> Ended {
+    pub(super) async fn execute_locked(&self, work: Work) -> Ended {
         let work = Arc::new(work);
         loop {
             let mut done = self.order(Arc::clone(&work), Piece::default()).await?;

@@ -100,6 +100,9 @@ pub struct Work {
     /// Its place if it has to wait for memory.
     #[doc(hidden)]
     pub arrival: crate::pool::Arrival,
+    /// Its receipt, if it is the piece of another node.
+    #[doc(hidden)]
+    pub receipt: Option<Box<crate::kv::Once>>,
 }
 
 impl Work {

@@ -518,7 +518,11 @@ pub(super) fn is_sent_once(operation: &Operation) -> bool {
 
 /// Converts a primary's answer to a result. `once`: see [`is_sent_once`]. `epoch` is that of the state this
 /// node has applied.
-pub(super) fn read_answer(answer: Result<Bytes, CallError>, once: bool, epoch: Epoch) -> Attempt {
+pub(in crate::data::route) fn read_answer(
+    answer: Result<Bytes, CallError>,
+    once: bool,
+    epoch: Epoch,
+) -> Attempt {
     match answer.map(|body| wire::decode::<Answer, MESSAGE_BYTES_MAX>(&body)) {
         Ok(Ok(Answer::Outcome(outcome))) => Attempt::Final(Ok(outcome)),
         Ok(Ok(Answer::Failed(failure))) => Attempt::Final(Err(failure)),

@@ -1,0 +1,142 @@
+//! Scenes in which many clients of three nodes send pipelines on skewed keys.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use caskade_node::config::Settings;
+use caskade_node::data::{Driver, TransactionCounts};
+use futures::future::{try_join, try_join_all};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::cluster::{SceneCluster, Traces, sleep_ms};
+use crate::faults::Fault;
+use crate::resp::reply::{Reply, Words, words};
+use crate::resp::stage::{counts_of, demand};
+use crate::resp::wire::Wire;
+
+const ONE_WAY: Duration = Duration::from_millis(3);
+const CLIENTS: usize = 24;
+const DEPTH: usize = 16;
+const KEYS: f64 = 2_000.0;
+/// Time in which the nodes find their crowds, and try again to delegate after an early refusal.
+const WARM_UP_MS: u64 = 2_000;
+/// Locks for 100 votes. Groups that take each other's keys need 300.
+const LOCKS_PERCENT: u64 = 130;
+/// Commands in a second, which has round trips for about 36 groups. One group for each node would do 5,000.
+const COMMANDS_MIN: u64 = 9_000;
+
+/// Founds a cluster with slow links, on which a second has only a few groups to simulate.
+async fn form(rng: &mut StdRng, traces: &Traces) -> Result<SceneCluster, String> {
+    let cluster: SceneCluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    cluster.world().network.fix_delay(ONE_WAY);
+    Ok(cluster)
+}
+
+/// The clients of a scene.
+#[derive(Default)]
+struct Crowd {
+    commands: Cell<u64>,
+    is_stopped: Cell<bool>,
+}
+
+impl Crowd {
+    /// Runs until it is stopped. Each client counts its pipelines in a key of its own, which shows a piece
+    /// that is lost or runs twice. Returns these counts, except for the clients of the node `victim`.
+    async fn run(
+        &self,
+        cluster: &SceneCluster,
+        seed: u64,
+        hot: &str,
+        victim: Option<usize>,
+    ) -> Result<Vec<Option<i64>>, String> {
+        let client = async |number: usize| {
+            let mut rng: StdRng = StdRng::seed_from_u64(seed ^ number as u64);
+            let mut wire: Wire = cluster.site.connect_steadily(number % 3)?;
+            let is_checked: bool = victim != Some(number % 3);
+            let mut count: i64 = 0;
+            while !self.is_stopped.get() {
+                let skewed = |_| match KEYS.powf(rng.random()) as u64 {
+                    1 => hot.to_owned(),
+                    rank => format!("rank{rank}"),
+                };
+                let keys = (1..DEPTH).map(skewed).chain([format!("own{number}")]);
+                let pipeline: Vec<Words> = keys.map(|key| words(&format!("INCR {key}"))).collect();
+                let replies: Vec<Reply> = wire.exchange(&pipeline).await;
+                count += 1;
+                demand(!is_checked || replies.get(DEPTH - 1) == Some(&Reply::Int(count)), || {
+                    format!("pipeline {count} gets {replies:?}")
+                })?;
+                self.commands.update(|commands| commands + DEPTH as u64);
+            }
+            Ok(is_checked.then_some(count))
+        };
+        try_join_all((0..CLIENTS).map(client)).await
+    }
+}
+
+pub(super) async fn pipelines_of_all_nodes_share_their_locks_and_votes(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster: SceneCluster = form(rng, traces).await?;
+    let crowd: Crowd = Crowd::default();
+    let measure = async {
+        sleep_ms(WARM_UP_MS).await;
+        let before: TransactionCounts = counts_of(&cluster.world());
+        crowd.commands.set(0);
+        sleep_ms(1_000).await;
+        crowd.is_stopped.set(true);
+        let after: TransactionCounts = counts_of(&cluster.world());
+        let [commands, locks, votes]: [u64; 3] =
+            [crowd.commands.get(), after.locks - before.locks, after.votes - before.votes];
+        demand(100 * locks <= LOCKS_PERCENT * votes && commands >= COMMANDS_MIN, || {
+            format!("{commands} commands take {locks} locks and {votes} votes")
+        })
+    };
+    try_join(crowd.run(&cluster, rng.random(), "hot", None), measure).await.map(drop)
+}
+
+/// The node that executes the pieces of the others dies when their votes are durable. In a second cluster it
+/// freezes at any moment, and goes on when they have taken their pieces back.
+pub(super) async fn node_fails_with_the_pieces_of_others(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    for freezes_after_ms in [None, Some(rng.random_range(0..40))] {
+        let cluster: SceneCluster = form(rng, traces).await?;
+        let (hot, [primary, follower]): (String, [usize; 2]) = cluster.key_beside_coordinator();
+        let crowd: Crowd = Crowd::default();
+        let disturb = async {
+            sleep_ms(WARM_UP_MS).await;
+            let driver: Driver = cluster.plane(primary)?.driver();
+            let before: u64 = driver.counts().votes;
+            cluster.until("a group votes", || driver.counts().votes > before).await?;
+            drop(driver);
+            if let Some(ms) = freezes_after_ms {
+                sleep_ms(ms).await;
+                cluster.apply(&[Fault::Pause(primary)]);
+            } else {
+                // It sees no vote arrive, and so answers nobody.
+                for other in [follower, cluster.coordinator()] {
+                    let [from, to] = [other, primary].map(|node| cluster.id(node));
+                    cluster.world().network.delay_link(from, to, Duration::from_secs(1));
+                }
+                sleep_ms(100).await;
+                cluster.apply(&[Fault::Kill(primary)]);
+            }
+            crowd.is_stopped.set(true);
+            cluster.until_served_without(primary).await?;
+            sleep_ms(1_000).await;
+            cluster.apply(&Vec::from_iter(freezes_after_ms.map(|_| Fault::Resume(primary))));
+            sleep_ms(3_000).await;
+            Ok(())
+        };
+        let (counts, ()) = try_join(crowd.run(&cluster, rng.random(), &hot, Some(primary)), disturb).await?;
+        for (number, count) in counts.into_iter().enumerate().filter_map(|(it, count)| Some((it, count?))) {
+            let stored: Reply = cluster.ask(follower, &format!("INCRBY own{number} 0")).await?;
+            demand(stored == Reply::Int(count), || format!("{count} pipelines have counted to {stored:?}"))?;
+        }
+    }
+    Ok(())
+}
