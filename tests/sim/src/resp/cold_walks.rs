@@ -61,8 +61,8 @@ const CASES: &[(&str, Course)] = cases! {
     "database" => walks::change_of_placement,
     "copies release" => jobs::join,
     "eviction" => jobs::eviction,
-    "expiry" => jobs::expiry,
     "FLUSHDB FLUSHALL" => walks::flush,
+    "expiry" => jobs::expiry,
     "sweep" => jobs::sweep,
 };
 
@@ -98,6 +98,8 @@ impl ColdCluster {
         let mut settings = Settings::default();
         // Otherwise the scrubber would read these small files again and again.
         settings.scrub_bytes_per_s = 0;
+        // A merge that yields to clients would sleep on the real clock.
+        settings.background_p99_percent = 0;
         settings.index = Index::Ordered;
         let scene = SceneCluster::form_with(rng, traces, 3, settings, |options| {
             options.max_file_size = 1 << 20;

@@ -105,12 +105,14 @@ pub(super) async fn eviction(cluster: &ColdCluster) -> Result<(), String> {
 
 /// The order of the expiries has nothing to do with that of the files.
 pub(super) async fn expiry(cluster: &ColdCluster) -> Result<(), String> {
-    let set = |key: usize| format!("SET key:{key} {key:0VALUE_BYTES$} PX {}", 120_000 + key * 7919 % 20_000);
+    let set = |key: usize| format!("SET key:{key} {key:0VALUE_BYTES$} PX {}", 40_000 + key * 7919 % 20_000);
     cluster.for_keys(KEYS, set).await?;
+    // The last transaction is applied after its reply.
+    sleep_ms(1_000).await;
     cluster.cool();
     let stored = sum(cluster, Store::client_keys);
     demand(stored == 2 * KEYS as u64, || format!("the nodes have {stored} keys before any is due"))?;
-    sleep_ms(100_000).await;
+    sleep_ms(20_000).await;
     cluster.until("all keys have expired", || sum(cluster, Store::client_keys) == 0).await
 }
 
