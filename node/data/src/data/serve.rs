@@ -15,6 +15,7 @@ use super::shared::full;
 use super::walk::{Awaited, Walker};
 use crate::databases::Namespace;
 use crate::id::{NodeId, Partition};
+use crate::kv::Once;
 use crate::net::{Class, Refused, Responder, wire};
 
 impl Plane {
@@ -44,11 +45,7 @@ impl Plane {
                 return self
                     .answer_later(reply, |plane| async move { plane.walker.local_empty(asked).await });
             }
-            Ok(Request::Delegate(piece)) => {
-                return self.answer_later(reply, |plane| async move {
-                    Driver::execute_for_peer(&plane.committer, *piece).await
-                });
-            }
+            Ok(Request::Delegate(piece)) => return self.answer_piece(*piece, reply),
             Ok(Request::Look(looks)) => self.committer.reader.look_for_peer(&looks),
             Ok(Request::KeysPage { partition, from, limit }) => {
                 return self.answer_keys(Listing::default(), partition, (from, limit), reply);
@@ -108,6 +105,13 @@ impl Plane {
             Ok(Request::Fetch { .. } | Request::Changes(_)) | Err(_) => self.shared.not_primary(),
         };
         reply.send(wire::encode(&answer).into());
+    }
+
+    fn answer_piece(self: &Arc<Self>, piece: Once, reply: Responder) {
+        self.answer_later(
+            reply,
+            |plane| async move { Driver::execute_for_peer(&plane.committer, piece).await },
+        );
     }
 
     fn note_reads_of(&self, from: NodeId, keys: &[Bytes]) -> Answer {

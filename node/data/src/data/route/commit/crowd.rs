@@ -2,30 +2,24 @@
 //!
 //! Two wide groups on skewed keys meet in dozens of partitions, and at each meeting one gives up hundreds of
 //! locks. So a queue remembers the hot keys of its last wide groups, and work on any of them joins it. The
-//! groups of such queues pass a *gate* one at a time, on all nodes. That is the lock of a name beside the
-//! hottest key. The key itself would not do: a group gives that up at a conflict, and so lets the next one
-//! in.
+//! groups of such queues pass a [gate](super::gate) one at a time, on all nodes.
 //!
 //! Invariants (rule R26): a crowd is only a hint, on which no result depends. It leaves a queue whose group
-//! is slow. A group waits for the gate without any lock, and only within its patience.
+//! is slow.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_engine::slots::{partition_of, reserved_key};
-use tokio::time::{Instant, timeout};
+use caskade_engine::slots::partition_of;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::committer::Committer;
-use super::hold::{Hold, WIDE};
-use crate::data::route::way::Placement as _;
-use crate::host::Heavy;
 use crate::id::Partition;
 use crate::kv::sized;
-use crate::pool::{Meter, Share};
 
+/// Number of the different keys above which a group is wide.
+const WIDE_KEYS: u64 = 32;
 /// Time after which a crowd ends, unless a further wide group renews it.
 const CROWD_TIME: Duration = Duration::from_secs(1);
 /// Weight of one use of a hot key, and the part of all weights that fades with each group.
@@ -44,7 +38,7 @@ impl HotKeys {
     pub(crate) fn of<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Option<Self> {
         let mut uses: BTreeMap<u64, (usize, &Bytes)> = BTreeMap::new();
         keys.for_each(|key| uses.entry(xxh3_64(key)).or_insert((0, key)).0 += 1);
-        let is_wide: bool = uses.len() as u64 > sized(WIDE as u64, 2);
+        let is_wide: bool = uses.len() as u64 > sized(WIDE_KEYS, 2);
         uses.retain(|_, (count, _)| is_wide && *count > 1);
         let hottest: Partition = partition_of(uses.values().max()?.1);
         let weigh =
@@ -122,24 +116,5 @@ impl Crowd {
     /// Returns the gate and the gathering of a queue's next group, if that queue has the crowd.
     pub(crate) fn turn_of(&self, queue: u64) -> Option<(Partition, Gathering)> {
         self.present().filter(|it| it.queue == queue).map(|it| (it.keys.hottest, it.gathering))
-    }
-}
-
-/// Returns the name of a partition's gate. A reserved key cannot be locked, so it only lends its tag. A
-/// client that uses this name just waits longer.
-pub(crate) fn gate_name(partition: Partition) -> Bytes {
-    [b"gate", &reserved_key(partition, "")[..]].concat().into()
-}
-
-impl Committer {
-    /// Waits for the gate in a partition. It stays shut for others while the returned hold lives.
-    pub(crate) async fn pass_gate(self: &Arc<Self>, partition: Partition) -> Option<Hold> {
-        let name: Bytes = gate_name(partition);
-        let meter: Arc<Meter> = Meter::new(&self.shared.pool, Share::Work);
-        let mut hold: Hold =
-            Hold::new(self, &Heavy::default(), &meter).filter(|_| self.is_prompt(partition))?;
-        hold.blind.insert(name.clone());
-        let has_passed = timeout(self.contention.patience(), hold.take_turn(partition, &[name])).await;
-        matches!(has_passed, Ok(Ok(true))).then_some(hold)
     }
 }

@@ -3,13 +3,15 @@
 //! A transaction locks keys by a [`hold`], within the limits of [`contention`], and spares round trips by
 //! [`guesses`]. It commits by [`two_phase`] after [`staged`] pages, and in [`parallel`] if it can. It sends
 //! its messages in [`rounds`], leaves [`forgets`] to later ones, and may stay [`unfinished`]. [`counts`]
-//! shows all that. Wide ones on hot keys form a [`crowd`]. One of a single partition needs only [`permits`].
+//! shows all that. Wide ones on hot keys form a [`crowd`], and pass a [`gate`]. One of a single partition
+//! needs only [`permits`].
 
 pub(super) mod committer;
 pub(super) mod contention;
 pub(super) mod counts;
 pub(super) mod crowd;
 mod forgets;
+pub(super) mod gate;
 mod guesses;
 pub(super) mod hold;
 pub(super) mod ordered;

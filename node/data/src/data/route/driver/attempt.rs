@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::delegation::check_outcomes;
 use super::groups::Group;
 use super::inputs::{Fetched, Mode, of_read, void};
 use super::plain::Outcomes;
@@ -257,9 +256,6 @@ impl Attempt<'_> {
         if !work.watched.is_empty() && !self.is_unchanged(work).await? {
             return Ok(None);
         }
-        if work.receipt.as_ref().is_some_and(|receipt| !self.may_execute(receipt)) {
-            return Ok(None);
-        }
         let mut done = Done::default();
         for (place, part) in work.parts.iter().enumerate() {
             match part {
@@ -279,7 +275,7 @@ impl Attempt<'_> {
             }
             tokio::task::coop::consume_budget().await;
         }
-        work.receipt.iter().try_for_each(|_| check_outcomes(&done))?;
+        work.receipt.iter().try_for_each(|receipt| self.check_delegated(receipt, &done))?;
         Ok(Some(done))
     }
 

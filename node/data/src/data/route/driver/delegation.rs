@@ -21,7 +21,7 @@ use super::work::{Done, Part, Work};
 use super::workspace::Abort;
 use crate::data::message::{self, Request};
 use crate::data::route::commit::committer::Committer;
-use crate::data::route::commit::crowd::gate_name;
+use crate::data::route::commit::gate::{gate_name, guard_of};
 use crate::data::route::commit::two_phase::{UNNUMBERED, in_doubt};
 use crate::data::route::forward::lanes::Lane;
 use crate::data::route::forward::router::{Attempt as Try, read_answer};
@@ -37,11 +37,6 @@ const DELEGATED_PARTS_MAX: usize = 64;
 const DELEGATED_BYTES_MAX: u64 = 16 << 10;
 /// Number of the waiting members from which on a queue takes no delegated piece. Its groups are full anyway.
 const WAITING_MAX: usize = 128;
-
-/// Returns the name whose lock covers a receipt, which cannot be locked itself.
-pub(super) fn guard_of(receipt: &Once) -> Bytes {
-    [&gate_name(partition_of(&receipt.key))[..], &receipt.key[..]].concat().into()
-}
 
 impl Committer {
     /// A receipt vouches only for the copies of its own partition (rule R30).
@@ -161,16 +156,19 @@ impl Driver {
 }
 
 impl Attempt<'_> {
-    /// Returns whether a delegated piece may still run. As the primary of its receipt, this node knows the
-    /// flushes that may have dropped that (rule R22).
-    pub(super) fn may_execute(&self, receipt: &Once) -> bool {
-        self.driver.site.committer().is_some_and(|committer| {
+    /// Refuses an evaluated piece of another node that must not run any more, or whose outcomes are too large
+    /// for a receipt. It then leaves its group. As the primary of its receipt, this node knows the flushes
+    /// that may have dropped that (rule R22).
+    pub(super) fn check_delegated(&self, receipt: &Once, done: &Done) -> Result<(), Failure> {
+        let bytes: usize = done.outcomes.iter().flatten().map(Outcome::bytes).sum();
+        let may_run: bool = self.driver.site.committer().is_some_and(|committer| {
             let shared = &committer.shared;
             committer.is_primary(partition_of(&receipt.key))
                 && receipt.until_ms > shared.dropped_receipts_until_ms.load(Ordering::Acquire)
                 && receipt.until_ms >= shared.time.now_ms()
                 && !bars_request(self.workspace.lock().stored(&receipt.key), receipt)
-        })
+        });
+        if may_run && bytes as u64 <= DELEGATED_BYTES_MAX { Ok(()) } else { Err(Failure::long()) }
     }
 
     /// Returns the writes of the receipts of the delegated members with these results.
@@ -183,10 +181,4 @@ impl Attempt<'_> {
             (receipt.key.clone(), receipt_of(receipt, outcome, self.driver.value_bytes_max))
         }))
     }
-}
-
-/// Checks that the outcomes of a delegated piece are worth a receipt. Otherwise it returns to its entry node.
-pub(super) fn check_outcomes(done: &Done) -> Result<(), Failure> {
-    let bytes: usize = done.outcomes.iter().flatten().map(Outcome::bytes).sum();
-    if bytes as u64 <= DELEGATED_BYTES_MAX { Ok(()) } else { Err(Failure::long()) }
 }

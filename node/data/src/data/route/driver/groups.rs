@@ -4,10 +4,9 @@
 //! running or waiting. One task serves a queue, group after group, and a group takes members until it has its
 //! first locks. The members come from different requests in flight, so any order of them is right.
 //!
-//! Invariants: a queue has an entry while its task runs.
-//! A member that has to wait for a partition leaves for a queue of those that wait for the same key, and only
-//! those who need its keys stay behind a slow group (rule R26). The limits on clients and on waiting requests
-//! bound the queues.
+//! Invariants: a queue has an entry while its task runs. A member that has to wait for a partition leaves for
+//! a queue of those that wait for the same key, and only those who need its keys stay behind a slow group
+//! (rule R26). The limits on clients and on waiting requests bound the queues.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -20,13 +19,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::delegation::guard_of;
 use super::store::Driver;
 use super::work::{Ended, Part, Piece, Presence, Work};
 use super::workspace::Abort;
 use crate::data::route::commit::committer::Committer;
 use crate::data::route::commit::contention::Queue;
 use crate::data::route::commit::crowd::{Gathering, HotKeys};
+use crate::data::route::commit::gate::guard_of;
 use crate::data::route::commit::hold::Hold;
 use crate::data::route::commit::ordered::Ordered;
 use crate::data::route::way::Placement as _;
