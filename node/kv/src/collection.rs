@@ -32,7 +32,7 @@ pub use self::records::{add_content, needs_types};
 pub use self::scrap::Scrap;
 pub(crate) use self::unsaved::Unsaved;
 #[doc(hidden)]
-pub use crate::tree::InnerPages;
+pub use crate::tree::{InnerPages, is_leaf_page};
 use crate::tree::Pages;
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
 pub use crate::varint::{pack, unpack};

@@ -39,6 +39,8 @@ use self::leaf::Leaf;
 use self::node::{Node, checksum};
 pub(crate) use self::outline::relink;
 pub(crate) use self::pages::Pages;
+#[doc(hidden)]
+pub use self::node::is_leaf_page;
 pub use self::pages::{Pointer, Source};
 use self::root::Root;
 pub(crate) use self::root::Shelf;

@@ -379,3 +379,9 @@ pub(super) fn shortest_above(lower: &[u8], upper: &[u8]) -> Separator {
     let common = lower.iter().zip(upper).take_while(|(a, b)| a == b).count();
     Separator::from_slice(upper.get(..=common).unwrap_or(upper))
 }
+
+/// Returns whether a stored page is a leaf.
+#[doc(hidden)]
+pub fn is_leaf_page(page: &[u8]) -> bool {
+    page.first() == Some(&0)
+}

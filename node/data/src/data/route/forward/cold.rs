@@ -22,7 +22,7 @@ use crate::data::execute::{Executed, Readable};
 use crate::data::route::shape::as_transaction;
 use crate::exchange;
 use crate::id::Partition;
-use crate::kv::collection::{Head, pages_near, patch};
+use crate::kv::collection::{Head, is_leaf_page, pages_near, patch};
 use crate::kv::{Action, At, Draft, Expected, Failure, Operation, PageRequest, SHORT_COST_MAX};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{READ_BYTES_MAX, entry};
@@ -128,12 +128,21 @@ impl Router {
         let readable = job.stale.as_ref().map_or(readable, Readable::Stale);
         match self.cells.execute_on(job.partition, &job.operation, job.reply, readable) {
             Executed::Cold(key, reply) => {
-                let loads = if job.bytes > REPEATED_BYTES_MAX { LOADS_MAX } else { job.loads + 1 };
+                let is_last = job.bytes > REPEATED_BYTES_MAX || self.walks_leaves(&job.keys, job.loads, readable);
+                let loads = if is_last { LOADS_MAX } else { job.loads + 1 };
                 let bytes = self.shared.engine.record_bytes(&key);
                 self.load(Job { keys: smallvec![key], bytes, reply, loads, ..job });
             }
             executed => self.pass_on(job.partition, job.operation, executed),
         }
+    }
+
+    /// Returns whether an operation that needs more has reached a leaf of a large tree by its last load. It
+    /// probably needs the next leaves, too.
+    fn walks_leaves(&self, keys: &[Bytes], loads: u32, readable: Readable<'_>) -> bool {
+        let ([key], Readable::Loaded(loaded)) = (keys, readable) else { return false };
+        let page = || self.shared.engine.read_loaded(key, loaded)?.value;
+        loads + 2 >= LOADS_MAX && tree_of(key).is_some() && page().is_some_and(|page| is_leaf_page(&page))
     }
 
     /// Returns the published record of a key; `None` if it has to be loaded.
