@@ -31,9 +31,9 @@ pub use self::records::{add_content, needs_types};
 #[doc(hidden)]
 pub use self::scrap::Scrap;
 pub(crate) use self::unsaved::Unsaved;
+use crate::tree::Pages;
 #[doc(hidden)]
 pub use crate::tree::{InnerPages, is_leaf_page};
-use crate::tree::Pages;
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
 pub use crate::varint::{pack, unpack};
 use crate::{NewEntry, Stop};

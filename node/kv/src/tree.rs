@@ -36,11 +36,11 @@ use self::edit::{Edit, Place};
 pub use self::items::Items;
 pub use self::leaf::Item;
 use self::leaf::Leaf;
+#[doc(hidden)]
+pub use self::node::is_leaf_page;
 use self::node::{Node, checksum};
 pub(crate) use self::outline::relink;
 pub(crate) use self::pages::Pages;
-#[doc(hidden)]
-pub use self::node::is_leaf_page;
 pub use self::pages::{Pointer, Source};
 use self::root::Root;
 pub(crate) use self::root::Shelf;

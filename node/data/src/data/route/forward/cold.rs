@@ -128,7 +128,8 @@ impl Router {
         let readable = job.stale.as_ref().map_or(readable, Readable::Stale);
         match self.cells.execute_on(job.partition, &job.operation, job.reply, readable) {
             Executed::Cold(key, reply) => {
-                let is_last = job.bytes > REPEATED_BYTES_MAX || self.walks_leaves(&job.keys, job.loads, readable);
+                let is_last =
+                    job.bytes > REPEATED_BYTES_MAX || self.walks_leaves(&job.keys, job.loads, readable);
                 let loads = if is_last { LOADS_MAX } else { job.loads + 1 };
                 let bytes = self.shared.engine.record_bytes(&key);
                 self.load(Job { keys: smallvec![key], bytes, reply, loads, ..job });
