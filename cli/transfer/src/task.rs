@@ -79,7 +79,7 @@ pub async fn as_task<T>(
     kind: &'static str,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    as_counted_task(addr, kind, &ProgressBar::hidden(), work).await
+    report_during(addr, kind, (&ProgressBar::hidden(), 0), work).await
 }
 
 /// Does the same for work that shows its partitions in a progress bar, and clears the bar.
@@ -89,9 +89,18 @@ pub(crate) async fn as_counted_task<T>(
     bar: &ProgressBar,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
+    // Without a terminal, the bar has no length.
+    report_during(addr, kind, (bar, all_partitions().len() as u64), work).await
+}
+
+async fn report_during<T>(
+    addr: &Addr,
+    kind: &'static str,
+    (bar, total): (&ProgressBar, u64),
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     let (orders, mut order) = watch::channel(TaskOrder::Run);
     let (addr, progress) = (addr.clone(), bar.clone());
-    let total = bar.length().unwrap_or(0);
     // A task of its own, because the work may block this one.
     let reports = tokio::spawn(async move {
         let id = format!("{kind}/{:08x}", *NUMBER);

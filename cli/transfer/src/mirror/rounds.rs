@@ -66,8 +66,9 @@ async fn copy_once(
     let starts = all_partitions().map(|partition| (partition, mirror.highest_version(partition)));
     let bar = bar(what, all_partitions().len() as u64);
     let rounds = read_in_rounds((sources, Role::Follower), starts, &bar, read);
-    let is_advised = as_counted_task(addr, what, &bar, rounds).await?;
+    let is_advised = as_counted_task(addr, what, &bar, rounds).await;
+    // Also after a failure or a cancellation, so that the next command continues behind them.
     let Batches { waiting, mut copied } = batches.into_inner();
     waiting.into_iter().try_for_each(|(records, _)| copied.store(mirror, records))?;
-    Ok(is_advised.then_some(copied))
+    Ok(is_advised?.then_some(copied))
 }

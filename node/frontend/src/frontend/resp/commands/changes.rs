@@ -152,7 +152,7 @@ fn ahead(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 fn version(text: &[u8]) -> Result<u64, Refusal> {
-    let refusal = "ERR a version is 0 or a positive integer, as CASK.CHANGES returns it, or $";
+    let refusal = "ERR a version is 0 or a positive integer, as CASK.CHANGES returns it, or $ after FROM";
     u64::try_from(integer(text)?).map_err(|_| refusal.into())
 }
 
