@@ -1,15 +1,19 @@
 //! The walks of clients and of `caskctl`. Each checks that it has reached all keys.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
+use caskade_engine::slots::all_partitions;
 use caskade_transfer::args::{BackupCommand, WatchArgs};
 use caskade_transfer::client::Addr;
 use caskade_transfer::exit::Exit;
 use caskade_transfer::output::Output;
 use caskade_transfer::{backup, largest, watch};
 use clap::Parser;
+use futures::future::try_join;
 
 use super::{ColdCluster, KEYS, VALUE_BYTES, texts};
+use crate::faults::Fault;
 use crate::resp::former_bugs::cluster::sleep_ms;
 use crate::resp::reply::Reply;
 use crate::resp::stage::demand;
@@ -77,8 +81,25 @@ async fn run_backup(cluster: &ColdCluster, command: &str, options: &[&str]) -> R
     demand(exit == Ok(Exit::Done), || format!("{command} ends with {exit:?}"))
 }
 
+/// A node that pauses keeps the backup of spread keys in its rounds, so that it reports their progress.
 pub(super) async fn backup(cluster: &ColdCluster) -> Result<(), String> {
-    run_backup(cluster, "create", &[]).await
+    if cluster.is_together {
+        return run_backup(cluster, "create", &[]).await;
+    }
+    let paused = cluster.scene.site.copies_of("key:0").1.into_iter().find(|node| *node != 0).unwrap_or(1);
+    let watch_task = async {
+        cluster
+            .scene
+            .until("the first round is read", || cluster.reads[0].load(Ordering::Relaxed) > 0)
+            .await?;
+        cluster.scene.apply(&[Fault::Pause(paused)]);
+        sleep_ms(1_200).await;
+        cluster.scene.apply(&[Fault::Resume(paused)]);
+        let tasks = texts(cluster.ask("CASK.TASKS").await?).concat();
+        let total = format!("\"partitions_total\":{}", all_partitions().len());
+        demand(tasks.contains(&total), || format!("the tasks are {tasks}"))
+    };
+    try_join(run_backup(cluster, "create", &[]), watch_task).await.map(drop)
 }
 
 /// The nodes forget a deletion in each partition, so the backup must copy all of them again.
