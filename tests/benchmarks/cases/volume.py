@@ -26,6 +26,7 @@ SMALL_KVROCKS = (
     "--rocksdb.max_bytes_for_level_base 4194304 --rocksdb.wal_ttl_seconds 0 --rocksdb.wal_size_limit_mb 0"
 )
 SPACE_MAX = 1.8
+LARGE_SCALE = 6
 SETS_PER_S = 200
 # The time that the sweeper gets for its first pass, and the expiring keys for their loading.
 SETTLE_S = 8
@@ -195,9 +196,11 @@ def volume_bytes(run: Run, *, mebibytes: int = 80, rounds: int = 2) -> None:
         ("SET EX of 1 KB", 1000, 1000, "SET key:__rand_int__ VALUE EX 86400", 5.2),
         ("HSET, one field of ten", 1000, 100, "HSET key:__rand_int__ 0 VALUE", 42),
     ]:
-        keys, factors, spaces = (mebibytes << 20) // key_bytes, [], []
+        # Large values would overwrite a small store between two of the looks that start compaction.
+        data_bytes = (mebibytes << 20) * (LARGE_SCALE if written >= 100_000 else 1)
+        keys, factors, spaces = data_bytes // key_bytes, [], []
         command = [f"{text(written - 12)}__rand_int__" if word == "VALUE" else word for word in words.split()]
-        for flags in None, f"--max-value-bytes 200K --max-file-size {mebibytes * 1024 // 5}K":
+        for flags in None, f"--max-value-bytes 200K --max-file-size {data_bytes // 5120}K":
             with side(run, volume, flags, SMALL_KVROCKS) as server:
                 fields = [it for field in range(10) for it in (field, text(100))] if written < key_bytes else [text(written)]
                 server.load((command[0], f"key:{key:012}", *fields) for key in range(keys))
@@ -207,7 +210,7 @@ def volume_bytes(run: Run, *, mebibytes: int = 80, rounds: int = 2) -> None:
                 os.sync()
                 before = volume.limit(CLOUD)
                 output(*load)
-                spaces.append(stored_bytes(server.servers) / (mebibytes << 20))
+                spaces.append(stored_bytes(server.servers) / data_bytes)
                 if server.node:
                     disk = json.loads(server.node.caskctl("--json status"))["disk"]
                     if (share := disk["store_bytes"] / disk["live_bytes"]) > SPACE_MAX:
