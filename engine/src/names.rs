@@ -88,7 +88,7 @@ pub(crate) struct Paid {
 pub(crate) struct Names {
     /// The newest last, and the rounds since their last use.
     windows: Mutex<(VecDeque<Window>, u32)>,
-    /// Whether there is a window, so that removals need no lock to find that there is none.
+    /// Whether `windows` has any. Each deletion checks this first, and so usually avoids that lock.
     has_windows: AtomicBool,
     /// Held while a window is filled, so that other walks wait for it instead of reading its records.
     pub(crate) paid: Mutex<Paid>,

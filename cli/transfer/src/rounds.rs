@@ -89,9 +89,11 @@ pub(crate) async fn read_in_rounds(
         }
         idle_rounds = if due.iter().any(|(.., changes)| *changes > 0) { 0 } else { idle_rounds + 1 };
         let due = Mutex::new(due.into_iter());
+        // A function, so that the lock is not held while a lane is read.
+        let next_due = || due.lock().next();
         let work = async |source: &mut Source| {
             let mut unfinished = Vec::new();
-            while let Some((partition, lane, changes)) = std::iter::from_fn(|| due.lock().next()).next() {
+            while let Some((partition, lane, changes)) = next_due() {
                 let lane = lane.advance(source, partition, changes, &read).await?;
                 unfinished.extend(lane.map(|lane| (partition, lane)));
             }

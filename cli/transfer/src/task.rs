@@ -100,7 +100,8 @@ async fn report_during<T>(
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let (orders, mut order) = watch::channel(TaskOrder::Run);
-    let (addr, progress) = (addr.clone(), bar.clone());
+    let addr = addr.clone();
+    let progress = bar.clone();
     // A task of its own, because the work may block this one.
     let reports = tokio::spawn(async move {
         let id = format!("{kind}/{:08x}", *NUMBER);

@@ -83,9 +83,10 @@ pub(crate) fn next_round(core: &Core, asked: &[(Partition, Version)]) -> Option<
     Some(portions)
 }
 
-/// Returns a function that tells whether a stage that begins now may continue.
+/// Starts a timer. The returned function is true until [`STAGE_MAX`] has passed, and always in a model.
 fn in_time(core: &Core) -> impl Fn() -> bool {
-    let (is_model, began) = (core.directory.file_system().models_cache(), Instant::now());
+    let is_model = core.directory.file_system().models_cache();
+    let began = Instant::now();
     move || is_model || began.elapsed() < STAGE_MAX
 }
 

@@ -139,7 +139,8 @@ impl Keydir {
         drop(slice);
         let mut continues_after = None;
         if (1..entries.len()).contains(&wanted) {
-            let (last, all) = (entries.select_nth_unstable(wanted - 1).1.0, entries.len());
+            let all = entries.len();
+            let last = entries.select_nth_unstable(wanted - 1).1.0;
             entries.retain(|(version, _)| *version <= last);
             continues_after = (entries.len() < all).then_some(last);
         }

@@ -21,14 +21,13 @@ use crate::keydir::position_of;
 use crate::record::Version;
 use crate::recovery::load::blocks_of;
 use crate::slots::{Partition, all_partitions, partition_of};
+use crate::stretches::STRETCH_BYTES_MAX;
 use crate::task::Merged;
 
 /// Number of further candidates after which all are judged again.
 const JUDGED_EVERY: usize = 1 << 10;
 /// Number of needed candidates from which they are copied, so that their list stays small.
 const NEEDED_RECORDS_MAX: usize = 1 << 15;
-/// Upper bound of the bytes that one request reads for several needed records.
-const STRETCH_BYTES_MAX: u64 = 256 << 10;
 
 /// A replaced record that a kept state may need.
 #[derive(Clone, Copy)]
@@ -268,7 +267,9 @@ impl<'a> ReplacedRecords<'a> {
                 *left = &left[1..];
                 if needed.end() > start + stretch.len() as u64 {
                     start = needed.offset.into();
-                    let near = of_file[place..].iter().take_while(|it| it.end() - start <= STRETCH_BYTES_MAX);
+                    let near = of_file[place..]
+                        .iter()
+                        .take_while(|it| it.end() - start <= u64::from(STRETCH_BYTES_MAX));
                     stretch.resize((near.last().unwrap_or(needed).end() - start) as usize, 0);
                     let read = handle.read_exact_at(&mut stretch, start);
                     read.map_err(|error| IoError::new("read", &file.path, error))?;

@@ -106,7 +106,8 @@ fn rounds_need_one_read_for_many_records_however_the_files_came_about() {
     for (layout, fill) in layouts {
         let mut filled = Filled::new();
         fill(&mut filled);
-        let (reads, keys) = (filled.read_in_rounds(|_| {}), filled.model.len() as u64);
+        let reads = filled.read_in_rounds(|_| {});
+        let keys = filled.model.len() as u64;
         assert!((1..keys / 20).contains(&reads), "{layout}: {reads} reads for {keys} keys");
     }
 }

@@ -51,7 +51,8 @@ pub(crate) async fn partitions_of_other_content(
     let sums = Arc::new(Sums::begin(addr, what, &mut sources).await?);
     let store = store.clone();
     let compare = move |mut source: Source, partition| {
-        let (store, sums) = (store.clone(), Arc::clone(&sums));
+        let store = store.clone();
+        let sums = Arc::clone(&sums);
         async move {
             let now_ms = source.time_ms(partition).await?;
             let is_equal = match block_in_place(|| sum(&store, partition, now_ms)) {

@@ -50,7 +50,8 @@ pub(super) async fn compare_all(addr: &Addr, wanted: Arc<Wanted>, by_sums: bool)
     let asked = Instant::now();
     let clock = ServerClock(asked, Client::connect(addr).await?.time_ms().await?);
     let compare = move |(mut source, mut routers): (Option<Source>, Routers), partition| {
-        let (wanted, sums) = (Arc::clone(&wanted), sums.clone());
+        let wanted = Arc::clone(&wanted);
+        let sums = sums.clone();
         async move {
             let (compared, doubtful) = Default::default();
             let mut comparison = Comparison { wanted: &wanted, partition, clock, compared, doubtful };

@@ -71,7 +71,7 @@ impl Committer {
             .is_some_and(|(gate, queue)| self.is_primary(gate) && table.waiting(queue) < WAITING_MAX)
     }
 
-    /// Returns the outcome in a receipt. If there is none, writes the receipt, so that the piece never runs.
+    /// Returns the outcome that a piece's receipt stores. Without one, writes a receipt that bars the piece.
     async fn reclaim(self: &Arc<Self>, receipt: Once) -> Answer {
         // The watched guard makes it wait for a commit that is under way.
         let transaction = Transaction { watched: vec![(guard_of(&receipt), 0)], steps: Vec::new() };
