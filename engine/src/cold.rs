@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 pub use self::loader::{Loader, suits_loader};
 #[doc(hidden)]
 pub use self::rounds::Portion;
-pub(crate) use self::rounds::next_round;
+pub(crate) use self::rounds::{bytes_ahead, next_round};
 pub(crate) use self::windows::Upcoming;
 use crate::core::Core;
 use crate::data_file::{Caching, Stored};

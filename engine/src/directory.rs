@@ -30,6 +30,7 @@ const ERAS_NAME: &str = "eras";
 const DATA_SUFFIX: &str = ".data";
 const HINT_SUFFIX: &str = ".hint";
 const HISTORY_NAME: &str = "history";
+const SPOOL_NAME: &str = "spool";
 /// Suffixes of the history files and of their hints.
 const PAST_SUFFIX: &str = ".past";
 const PAST_HINT_SUFFIX: &str = ".past-hint";
@@ -291,6 +292,13 @@ impl Directory {
         create_temporary(&*self.file_system, path)
     }
 
+    /// Creates an empty file that exists only while it is open. One call at a time.
+    pub(crate) fn create_nameless(&self) -> Result<Arc<dyn FileHandle>, IoError> {
+        let path = self.path.join(SPOOL_NAME);
+        let file = self.create_temporary(&path)?;
+        self.remove(&temporary(&path)).map(|()| file)
+    }
+
     /// Removes a temporary file. Best effort: opening the store removes it as well.
     pub(crate) fn remove_temporary(&self, path: &Path) {
         let _ = self.file_system.remove(&temporary(path));
@@ -459,6 +467,7 @@ pub(crate) fn list(
             let ours = whole == ERAS_NAME
                 || whole == IDS_NAME
                 || whole == HISTORY_NAME
+                || whole == SPOOL_NAME
                 || PastId::of(whole, PAST_HINT_SUFFIX).is_some()
                 || Doubt::of(whole).is_some()
                 || id_of(whole, DATA_SUFFIX).or(id_of(whole, HINT_SUFFIX)).is_some();

@@ -41,8 +41,13 @@ pub(crate) fn entry_of<'a>(file_id: u64, offset: u64, record: &Parsed<'a>) -> Hi
         expires: record.header.kind == Kind::Value && record.header.expiry_ms != 0,
         expiry_ms: if record.header.kind == Kind::Value { record.header.expiry_ms } else { 0 },
         written_ms: record.header.written_ms,
+        user_flags: if record.header.kind == Kind::Value { record.header.user_flags } else { 0 },
         key: record.key,
     }
+}
+
+fn header_of(data: &FileHeader, data_len: u64, sections: Vec<SectionHead>) -> HintHeader {
+    HintHeader { data_file_id: data.id, salt: data.salt, data_len, has_flags: true, sections }
 }
 
 /// An item found while a data file is read through.
@@ -141,8 +146,7 @@ impl Sections {
         header: &FileHeader,
         data_len: u64,
     ) -> Result<HintSource, IoError> {
-        let hint =
-            HintHeader { data_file_id: header.id, salt: header.salt, data_len, sections: self.heads() };
+        let hint = header_of(header, data_len, self.heads());
         let path = directory.hint_path(header.id);
         let mut bytes = hint.encode();
         self.bytes.iter().for_each(|section| bytes.extend_from_slice(section));
@@ -155,6 +159,8 @@ impl Sections {
 #[derive(Debug, Default)]
 pub(crate) struct HintSource {
     heads: Vec<SectionHead>,
+    /// Whether its entries state their user flags.
+    pub(crate) has_flags: bool,
     place: Place,
 }
 
@@ -203,12 +209,13 @@ impl HintSource {
         starts.push(start);
         Self {
             heads: header.sections.clone(),
+            has_flags: header.has_flags,
             place: Place::File { path, starts, data_len: header.data_len },
         }
     }
 
     pub(crate) fn in_memory(sections: Sections) -> Self {
-        Self { heads: sections.heads(), place: Place::Memory(sections) }
+        Self { heads: sections.heads(), has_flags: true, place: Place::Memory(sections) }
     }
 
     /// Opens the hint file of a data file; an `Err` states why it cannot be used.
@@ -390,7 +397,7 @@ pub(crate) fn write_hint(
     if measured != HintWritten::Done {
         return Ok(measured);
     }
-    let mut hint = HintHeader { data_file_id: header.id, salt: header.salt, data_len, sections };
+    let mut hint = header_of(header, data_len, sections);
     let file = directory.create_temporary(path)?;
     let filled = match kept {
         Some(kept) => {

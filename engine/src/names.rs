@@ -25,6 +25,8 @@ use crate::table::Entry;
 pub(crate) const KEY_BYTES_MAX: usize = 64;
 /// Upper bound of the windows: for the expiry, for the eviction, and two for the walks of clients.
 const WINDOWS_MAX: usize = 4;
+/// Upper bound of the pages of an undo whose names are kept: two for each of its connections.
+const UNDONE_PAGES_MAX: usize = 8;
 /// Rounds of the engine's thread without a use after which the windows are freed.
 pub(crate) const IDLE_ROUNDS_MAX: u32 = 30;
 
@@ -57,6 +59,13 @@ impl FileNames {
         self.keys.len()
     }
 
+    fn complete(mut self) -> Self {
+        self.names.sort_unstable_by_key(|name| name.entry.location().offset);
+        self.names.shrink_to_fit();
+        self.keys.shrink_to_fit();
+        self
+    }
+
     fn get(&self, entry: &Entry) -> Option<Stored> {
         let offset = entry.location().offset;
         let place = self.names.binary_search_by_key(&offset, |name| name.entry.location().offset).ok()?;
@@ -73,6 +82,17 @@ struct Window {
     has_flags: bool,
 }
 
+/// The windows in memory.
+#[derive(Debug, Default)]
+struct Kept {
+    /// The newest last.
+    planned: VecDeque<Window>,
+    /// The keys that the last pages of an undo let it delete. They push no planned window out.
+    undone: VecDeque<Window>,
+    /// Rounds of the engine's thread since the last use of any.
+    idle_rounds: u32,
+}
+
 /// The cold records that walks have read one by one since the last plan.
 #[derive(Debug, Default)]
 pub(crate) struct Paid {
@@ -86,8 +106,7 @@ pub(crate) struct Paid {
 /// The windows of a store.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
-    /// The newest last, and the rounds since their last use.
-    windows: Mutex<(VecDeque<Window>, u32)>,
+    windows: Mutex<Kept>,
     /// Whether `windows` has any. Each deletion checks this first, and so usually avoids that lock.
     has_windows: AtomicBool,
     /// Held while a window is filled, so that other walks wait for it instead of reading its records.
@@ -101,10 +120,11 @@ impl Names {
 
     /// Takes the entries whose names are known out of `cold`, and returns their records without values.
     pub(crate) fn take_known(&self, cold: &mut Vec<Entry>, needs_flags: bool) -> Vec<(Entry, Stored)> {
-        let (windows, idle_rounds) = &mut *self.windows.lock();
+        let Kept { planned, undone, idle_rounds } = &mut *self.windows.lock();
         let mut known = Vec::new();
         cold.retain(|entry| {
-            let mut usable = windows.iter().rev().filter(|window| window.has_flags || !needs_flags);
+            let all = planned.iter().rev().chain(undone.iter());
+            let mut usable = all.filter(|window| window.has_flags || !needs_flags);
             let found = usable.find_map(|window| window.files.get(&entry.location().file)?.get(entry));
             found.map(|stored| known.push((*entry, stored))).is_none()
         });
@@ -116,7 +136,7 @@ impl Names {
 
     /// Begins an empty window in the place of the oldest.
     pub(crate) fn begin_window(&self, has_flags: bool) {
-        let (windows, idle_rounds) = &mut *self.windows.lock();
+        let Kept { planned: windows, idle_rounds, .. } = &mut *self.windows.lock();
         windows.drain(..(windows.len() + 1).saturating_sub(WINDOWS_MAX));
         self.has_windows.store(true, Ordering::Relaxed);
         windows.push_back(Window { has_flags, ..Window::default() });
@@ -124,26 +144,84 @@ impl Names {
     }
 
     /// Adds the names of a file to the newest window.
-    pub(crate) fn keep(&self, file: FileSlot, mut names: FileNames) {
-        names.names.sort_unstable_by_key(|name| name.entry.location().offset);
-        names.names.shrink_to_fit();
-        names.keys.shrink_to_fit();
-        let (windows, idle_rounds) = &mut *self.windows.lock();
+    pub(crate) fn keep(&self, file: FileSlot, names: FileNames) {
+        let names = names.complete();
+        let Kept { planned: windows, idle_rounds, .. } = &mut *self.windows.lock();
         if let Some(newest) = windows.back_mut() {
             newest.files.insert(file, names);
         }
         *idle_rounds = 0;
     }
 
+    /// Keeps the names of keys that an undo is about to delete.
+    pub(crate) fn keep_for_deletion(&self, files: BTreeMap<FileSlot, FileNames>) {
+        if files.is_empty() {
+            return;
+        }
+        let files = files.into_iter().map(|(file, names)| (file, names.complete())).collect();
+        let Kept { undone, idle_rounds, .. } = &mut *self.windows.lock();
+        undone.drain(..(undone.len() + 1).saturating_sub(UNDONE_PAGES_MAX));
+        self.has_windows.store(true, Ordering::Relaxed);
+        undone.push_back(Window { files, has_flags: false });
+        *idle_rounds = 0;
+    }
+
     /// Counts a round of the engine's thread, and frees windows that are not used any more.
     pub(crate) fn age(&self) {
         let Some(mut paid) = self.paid.try_lock() else { return };
-        let (windows, idle_rounds) = &mut *self.windows.lock();
+        let Kept { planned, undone, idle_rounds } = &mut *self.windows.lock();
         *idle_rounds = idle_rounds.saturating_add(1);
         if *idle_rounds > IDLE_ROUNDS_MAX {
-            windows.clear();
+            planned.clear();
+            undone.clear();
             self.has_windows.store(false, Ordering::Relaxed);
             paid.filling = None;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::format::hint::{HintEntry, HintHeader, section_entries};
+    use crate::hint_file::{HintSource, Sections};
+    use crate::options::Options;
+    use crate::record::Record;
+    use crate::replicated::Store;
+    use crate::slots::partition_of;
+    use crate::spaces::Space;
+    use crate::testing::FaultyFileSystem;
+
+    #[test]
+    fn hint_of_a_release_is_not_asked_for_flags() {
+        let disk = FaultyFileSystem::new();
+        let options = Options { background: false, ..Options::new("/store") };
+        let store = Store::open_on(Arc::new(disk.clone()), options).unwrap().0;
+        let partition = partition_of(b"{a}");
+        let record = |version: u64| {
+            let (key, value) = (format!("{{a}}{version}").into(), Some(vec![0; 9_000].into()));
+            Record { key, version, expiry_ms: 0, user_flags: version % 2, value }
+        };
+        store.apply((1..=200).map(record).collect()).unwrap();
+        store.write_all_hints().unwrap();
+
+        let file = store.0.files.all().into_iter().find(|file| !file.is_active()).unwrap();
+        let path = store.0.directory.hint_path(file.id);
+        let hint = HintSource::open(&disk, &path, &file.header(), file.len()).unwrap();
+        let (head, section) = hint.read_part(&disk, partition.into(), |_| true).unwrap();
+        let mut sections = Sections::new();
+        for entry in section_entries(&head, &section).unwrap() {
+            sections.push(&HintEntry { user_flags: 0, ..entry.unwrap() });
+        }
+        sections.write(&store.0.directory, &file.header(), file.len()).unwrap();
+        let mut bytes = disk.read_file(&path).unwrap();
+        let header = HintHeader { has_flags: false, ..HintHeader::decode(&bytes).unwrap() }.encode();
+        bytes[..header.len()].copy_from_slice(&header);
+        disk.write_file(&path, &bytes).unwrap();
+
+        disk.evict();
+        let odd = store.space_page_by_flags(partition, Space::Keys(0), 0, 1_000, Some(&|flags| flags == 1));
+        assert_eq!(odd.unwrap().keys.len(), 100);
     }
 }

@@ -5,13 +5,17 @@
 
 mod near;
 pub(crate) mod sources;
+mod spool;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 pub(crate) use self::near::read_near;
 use self::sources::{Place, Sources, retry};
+#[doc(hidden)]
+pub use self::spool::Spools;
 use crate::core::Core;
 use crate::data_file::open_to_read;
 use crate::error::ReadError;
@@ -22,6 +26,7 @@ use crate::format::{Era, Kind};
 use crate::hint_file::scanner_of;
 use crate::keydir::position_of;
 use crate::merge::write_missing_hints;
+use crate::names::FileNames;
 use crate::record::{Record, Version};
 use crate::slots::{Partition, partition_of};
 
@@ -121,6 +126,8 @@ struct Seen {
     then: Option<(Version, bool, Place)>,
     /// The newest version at the end of the time.
     newest: Version,
+    /// Its place and expiry, if it is a value and its hint states that expiry.
+    now: Option<(Place, u64)>,
     /// Whether the key was written after the time.
     is_later: bool,
 }
@@ -129,10 +136,13 @@ impl Seen {
     fn note(&mut self, place: Place, entry: &HintEntry<'_>, standing: Standing, question: &ChangedKeys) {
         match standing {
             // A void tombstone may be the key's present record.
-            Standing::Void => return self.newest = self.newest.max(entry.version),
+            Standing::Void => return self.note_newest(entry.version, None),
             Standing::End => {}
             _ if entry.written_ms > question.until_ms => return self.is_later = true,
-            _ => self.newest = self.newest.max(entry.version),
+            _ => {
+                let is_stated = entry.bound.is_none() && entry.expires == (entry.expiry_ms != 0);
+                self.note_newest(entry.version, is_stated.then(|| (place.clone(), entry.expiry_ms)));
+            }
         }
         // The end of a value is a tombstone of its version, and goes before it.
         let rank = (entry.version, entry.bound.is_some());
@@ -140,6 +150,21 @@ impl Seen {
         if entry.written_ms <= question.after_ms && is_newer {
             self.then = Some((rank.0, rank.1, place));
         }
+    }
+
+    fn note_newest(&mut self, version: Version, now: Option<(Place, u64)>) {
+        if version > self.newest {
+            (self.newest, self.now) = (version, now);
+        }
+    }
+
+    fn has_changed(&self) -> bool {
+        self.newest != self.then.as_ref().map_or(0, |(version, ..)| *version)
+    }
+
+    /// Returns the version and the place of the value at the begin of the time.
+    fn former_value(&self) -> Option<(Version, &Place)> {
+        self.then.as_ref().filter(|(_, is_absent, _)| !is_absent).map(|(version, _, place)| (*version, place))
     }
 }
 
@@ -190,6 +215,9 @@ pub struct ChangedWalk {
     /// Number of the partition's records at the last reading.
     records: usize,
     later: Vec<Bytes>,
+    /// See [`Self::expect`].
+    spools: Arc<Spools>,
+    expected: Vec<Partition>,
 }
 
 impl ChangedWalk {
@@ -204,13 +232,32 @@ impl ChangedWalk {
         std::mem::take(&mut self.later)
     }
 
-    /// Reads the hints, and lists the first keys of a question: those of `pages` pages.
+    /// Lets the next page prepare for the same question about these partitions, which are in rising order.
+    /// While the store sorts their cold records into a temporary file, pages are empty and do not advance.
+    #[doc(hidden)]
+    pub fn expect(&mut self, partitions: Vec<Partition>, spools: &Arc<Spools>) {
+        (self.expected, self.spools) = (partitions, Arc::clone(spools));
+    }
+
+    /// Returns the records that the listed keys need, with their positions.
+    fn wanted(&self) -> impl Iterator<Item = (u64, &Place)> {
+        let changed = self.window.keys.iter().filter(|(_, seen)| seen.has_changed());
+        changed.flat_map(|((position, _), seen)| {
+            let then = seen.former_value().map(|(_, place)| place);
+            let now = then.and(seen.now.as_ref()).map(|(place, _)| place);
+            then.into_iter().chain(now).map(|place| (*position, place))
+        })
+    }
+
+    /// Reads the hints, and lists the first keys of a question: more of them if the partition is known to
+    /// have many `records`.
     fn list(
         core: &Core,
         partition: Partition,
         question: &ChangedKeys,
-        pages: usize,
+        records: usize,
     ) -> Result<Self, ReadError> {
+        let pages = records.div_ceil(READINGS_PER_WALK * PAGE_KEYS_MAX).max(1);
         complete_files(core, question.until_ms)?;
         let sources = Sources::list(core, partition)?;
         let new =
@@ -237,16 +284,21 @@ impl ChangedWalk {
     ) -> Result<ChangedPage, ReadError> {
         let mut page = ChangedPage { keys: Vec::new(), next: self.window.end };
         let (mut bytes, mut examined, mut last) = (0, 0, question.from);
+        let spooled_end = self.spools.end(partition, question);
+        let spooled = |key: &[u8], version| self.spools.get((partition, self.era), key, version);
+        let after_ms = question.after_ms;
+        let mut created = BTreeMap::<_, FileNames>::new();
         self.later.clear();
         while let Some(first) = self.window.keys.first_entry() {
             let position = first.key().0;
-            if (bytes >= PAGE_BYTES || examined >= PAGE_KEYS_MAX) && position > last {
+            let is_full = bytes >= PAGE_BYTES || examined >= PAGE_KEYS_MAX;
+            if (is_full || spooled_end.is_some_and(|end| position >= end)) && position > last {
                 page.next = Some(position);
                 break;
             }
             (last, examined) = (position, examined + 1);
             let (key, seen) = first.remove_entry();
-            if seen.newest == seen.then.as_ref().map_or(0, |(version, ..)| *version) {
+            if !seen.has_changed() {
                 continue;
             }
             let entries = core.keydir.entries_at(partition, position);
@@ -257,11 +309,19 @@ impl ChangedWalk {
             if is_newer || seen.is_later && present.is_none() {
                 bytes += key.1.len() as u64;
                 self.later.push(key.1);
-            } else if let Some(changed) = changed_key(core, key.1, &seen, is_present, question.after_ms)? {
+            } else if let Some(changed) = changed_key((core, spooled), key.1, &seen, is_present, after_ms)? {
+                if let (None, Some(entry), Some((_, expiry_ms))) = (&changed.then, present, &seen.now)
+                    && is_present
+                    && core.files.is_cold(entry.location())
+                {
+                    let names = created.entry(entry.location().file).or_default();
+                    names.add(*entry, &changed.key, *expiry_ms, 0);
+                }
                 bytes += changed.then.as_ref().map_or(0, Record::stored_bytes) + changed.key.len() as u64;
                 page.keys.push(changed);
             }
         }
+        core.names.keep_for_deletion(created);
         self.next = page.next.map(|from| (partition, ChangedKeys { from, ..question.clone() }));
         Ok(page)
     }
@@ -274,6 +334,7 @@ pub(crate) fn changed_keys(
     question: &ChangedKeys,
     walk: &mut ChangedWalk,
 ) -> Result<ChangedPage, ReadError> {
+    let (expected, spools) = (std::mem::take(&mut walk.expected), Arc::clone(&walk.spools));
     retry(|| {
         // Taken, so that an attempt that fails leaves no list: its files may be gone.
         let mut listed = std::mem::take(walk);
@@ -281,10 +342,15 @@ pub(crate) fn changed_keys(
             listed = ChangedWalk::default();
         }
         if listed.window.keys.is_empty() {
-            let pages = listed.records.div_ceil(READINGS_PER_WALK * PAGE_KEYS_MAX).max(1);
-            listed = ChangedWalk::list(core, partition, question, pages)?;
+            listed = ChangedWalk::list(core, partition, question, listed.records)?;
         }
-        let page = listed.page(core, partition, question)?;
+        listed.spools = Arc::clone(&spools);
+        let page = if spools.prepare(core, (&listed, &expected), (partition, question)) {
+            listed.page(core, partition, question)?
+        } else {
+            (listed.next, listed.later) = (Some((partition, question.clone())), Vec::new());
+            ChangedPage { keys: Vec::new(), next: Some(question.from) }
+        };
         *walk = listed;
         Ok(page)
     })
@@ -292,20 +358,21 @@ pub(crate) fn changed_keys(
 
 /// Compares the present record of a key with the one that it had; `None` if only their versions differ.
 fn changed_key(
-    core: &Core,
+    (core, spooled): (&Core, impl Fn(&[u8], Version) -> Option<Record>),
     key: Bytes,
     seen: &Seen,
     is_present: bool,
     after_ms: u64,
 ) -> Result<Option<ChangedKey>, ReadError> {
-    let then = match &seen.then {
-        Some((_, false, place)) => Some(place.read(core)?),
-        _ => None,
-    };
+    let spooled = |version| spooled(&key, version);
+    let then =
+        seen.former_value().map(|(version, place)| spooled(version).map_or_else(|| place.read(core), Ok));
+    let then = then.transpose()?;
     // An expired record stays in place until its tombstone is ordered.
     let then = then.filter(|record| record.expiry_ms == 0 || record.expiry_ms > after_ms);
     if let Some(then) = &then
-        && let Some(now) = core.read(&key)?
+        && is_present
+        && let Some(now) = spooled(seen.newest).map_or_else(|| core.read(&key), |now| Ok(Some(now)))?
         && (&now.value, now.expiry_ms, now.user_flags) == (&then.value, then.expiry_ms, then.user_flags)
     {
         return Ok(None);

@@ -7,6 +7,7 @@ mod chained;
 mod cold;
 mod damage;
 mod due;
+mod file_walk;
 mod merges;
 mod newest;
 mod outline;
@@ -22,6 +23,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 pub use self::due::{Due, DueCursor, DuePage};
+#[doc(hidden)]
+pub use self::file_walk::FileWalk;
 #[doc(hidden)]
 pub use self::outline::Outline;
 pub use self::spaces::LiveEntry;

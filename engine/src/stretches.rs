@@ -2,6 +2,8 @@
 //!
 //! The unit of cost is the read of one small record.
 
+use std::ops::Range;
+
 use crate::data_file::{FileSlot, FileTable, Location, Stored};
 use crate::keydir::position_of;
 use crate::table::Entry;
@@ -13,27 +15,41 @@ pub(crate) const STRETCH_BYTES_MAX: u32 = 256 << 10;
 /// Factor by which a source must be cheaper than the reads of its records.
 pub(crate) const GAIN_MIN: u64 = 2;
 
-/// Divides the entries of one file, which are sorted by offset, into those that one read covers.
-pub(crate) fn stretches(mut entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
+/// Something that names a record of a file.
+pub(crate) trait Extent {
+    /// Returns the offsets of the record's bytes.
+    fn extent(&self) -> Range<u64>;
+}
+
+impl Extent for Entry {
+    fn extent(&self) -> Range<u64> {
+        let Location { offset, len, .. } = self.location();
+        offset.into()..u64::from(offset) + u64::from(len)
+    }
+}
+
+/// Divides the records of one file, which are sorted by offset, into those that one read covers.
+pub(crate) fn stretches<T: Extent>(mut records: &[T]) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
-        let start = entries.first()?.location().offset;
-        let fits = |entry: &&Entry| end_of(entry) - u64::from(start) <= STRETCH_BYTES_MAX.into();
-        entries.split_off(..entries.iter().take_while(fits).count().max(1))
+        let start = records.first()?.extent().start;
+        let fits = |record: &&T| record.extent().end - start <= STRETCH_BYTES_MAX.into();
+        records.split_off(..records.iter().take_while(fits).count().max(1))
     })
 }
 
-fn end_of(entry: &Entry) -> u64 {
-    let Location { offset, len, .. } = entry.location();
-    u64::from(offset) + u64::from(len)
+/// Returns the offsets of the bytes that one read of a stretch covers.
+pub(crate) fn extent_of(stretch: &[impl Extent]) -> Range<u64> {
+    let start = stretch.first().map_or(0, |first| first.extent().start);
+    start..stretch.iter().map(|record| record.extent().end).max().unwrap_or(0)
 }
 
-pub(crate) fn cost_of(stretch: &[Entry]) -> u64 {
-    let start = stretch.first().map_or(0, |entry| u64::from(entry.location().offset));
-    (stretch.iter().map(end_of).max().unwrap_or(0) - start).div_ceil(BYTES_PER_COST)
+pub(crate) fn cost_of(stretch: &[impl Extent]) -> u64 {
+    let Range { start, end } = extent_of(stretch);
+    (end - start).div_ceil(BYTES_PER_COST)
 }
 
 /// Returns whether one read of a stretch is much cheaper than those of its records.
-pub(crate) fn is_dense(stretch: &[Entry]) -> bool {
+pub(crate) fn is_dense(stretch: &[impl Extent]) -> bool {
     GAIN_MIN * cost_of(stretch) <= stretch.len() as u64
 }
 

@@ -50,12 +50,10 @@ pub struct Portion {
 /// records. Returns `None` if the store fits into the page cache. Blocks.
 pub(crate) fn next_round(core: &Core, asked: &[(Partition, Version)]) -> Option<Vec<Portion>> {
     let cacheable = core.files.cacheable_bytes_if_exceeded()?;
-    let is_short = core.merges.memory_short.load(Ordering::Relaxed);
     let bytes = match core.directory.file_system().models_cache() {
         // The small stores of tests need several rounds, too.
         true => cacheable.max(1),
-        false if is_short => ROUND_BYTES_MIN,
-        false => (cacheable / CACHEABLE_PER_BYTE).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX),
+        false => bytes_ahead(core),
     };
     let _making = core.rounds.making.lock();
     core.rounds.make_room(asked);
@@ -81,6 +79,13 @@ pub(crate) fn next_round(core: &Core, asked: &[(Partition, Version)]) -> Option<
         core.rounds.keep(Round { records: read_dense(&core.files, &entries, in_time(core)), end });
     }
     Some(portions)
+}
+
+/// Returns the memory for the values that a walk reads ahead.
+pub(crate) fn bytes_ahead(core: &Core) -> u64 {
+    let is_short = core.merges.memory_short.load(Ordering::Relaxed);
+    let share = if is_short { 0 } else { core.files.cacheable_bytes() / CACHEABLE_PER_BYTE };
+    share.clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX)
 }
 
 /// Starts a timer. The returned function is true until [`STAGE_MAX`] has passed, and always in a model.

@@ -33,7 +33,7 @@ pub(crate) struct Upcoming<'a> {
     pub(crate) list: &'a dyn Fn(usize) -> Vec<(Partition, Entry)>,
     /// Whether the walk is sure to reach them. A client may stop at any page.
     pub(crate) is_certain: bool,
-    /// Whether it needs their flags, which hints lack.
+    /// Whether it needs their flags, which the hints of releases up to 0.4.0 lack.
     pub(crate) needs_flags: bool,
 }
 

@@ -179,9 +179,14 @@ impl FileTable {
         stretches.iter().map(finish).collect()
     }
 
+    /// Returns the bytes for which the page cache has room.
+    pub(crate) fn cacheable_bytes(&self) -> u64 {
+        self.cacheable_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns the bytes for which the page cache has room, if the files have more.
     pub(crate) fn cacheable_bytes_if_exceeded(&self) -> Option<u64> {
-        Some(self.cacheable_bytes.load(Ordering::Relaxed)).filter(|cacheable| self.bytes() > *cacheable)
+        Some(self.cacheable_bytes()).filter(|cacheable| self.bytes() > *cacheable)
     }
 
     /// Returns whether this read of a cold record fills the page cache.

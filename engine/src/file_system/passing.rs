@@ -22,6 +22,12 @@ pub(crate) fn read_in_passing(handle: &dyn FileHandle, buffer: &mut [u8], offset
     Ok(2 * missing_bytes > buffer.len() as u64)
 }
 
+/// Returns whether a read of these bytes would wait for the disk.
+pub(crate) fn is_cold(handle: &dyn FileHandle, offset: u64, len: usize) -> bool {
+    let is_missing = |file| !missing_pages(file, offset, len).is_empty();
+    handle.as_file().map_or_else(|| !handle.is_cached(offset, len), is_missing)
+}
+
 /// Drops the pages of these bytes from the page cache, except for dirty and mapped ones.
 pub(crate) fn evict(handle: &dyn FileHandle, bytes: Range<u64>) {
     if let Some(file) = handle.as_file() {

@@ -9,10 +9,12 @@
 //! | bytes 4 | entries 4 | crc 4 |
 //! entry
 //! | version 8 | era 4 | offset 4 | len 4 | kind 1 | key len 2 | key | bound or expiry 8 | time 8 |
+//! | flags 8 |
 //!
 //!   offset and len: of the record in the data file
 //!   kind: 0 a value, 1 a tombstone with its bound, 2 a value that expires (only releases write it), 3 such a
-//!   value with its expiry; and 4 more if the record has the time of its append
+//!   value with its expiry; 4 more if the record has the time of its append; 8 more if it has user flags
+//!   format version 1: the same, but no entry states its flags
 //! ```
 //!
 //! A hint belongs to a data file only if the id, the salt and the length match. A release that does not know
@@ -23,9 +25,11 @@ use crate::format::Era;
 use crate::slots::PARTITIONS;
 
 const MAGIC: [u8; 8] = *b"CKADHINT";
-/// Version of this layout. A hint of another version is not used: its data file is scanned and gets a new
+/// Version of this layout. A hint of an unknown version is not used: its data file is scanned and gets a new
 /// hint.
-const HINT_VERSION: u32 = 1;
+const HINT_VERSION: u32 = 2;
+/// The version that the releases up to 0.4.0 write.
+const VERSION_WITHOUT_FLAGS: u32 = 1;
 const VERSION_AT: usize = MAGIC.len();
 const ID_AT: usize = VERSION_AT + size_of::<u32>();
 const SALT_AT: usize = ID_AT + size_of::<u64>();
@@ -49,6 +53,8 @@ const EXPIRING: u8 = 2;
 const DATED: u8 = 3;
 /// Added to the kind of a record that has a time.
 const TIMED: u8 = 4;
+/// Added to the kind of a value whose user flags are not 0.
+const FLAGGED: u8 = 8;
 
 /// Length and checksum of a section.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,6 +70,8 @@ pub(crate) struct HintHeader {
     pub(crate) data_file_id: u64,
     pub(crate) salt: Salt,
     pub(crate) data_len: u64,
+    /// Whether its entries state their user flags.
+    pub(crate) has_flags: bool,
     /// The section heads, by partition.
     pub(crate) sections: Vec<SectionHead>,
 }
@@ -72,7 +80,8 @@ impl HintHeader {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![0; HINT_HEADER_LEN];
         put(&mut bytes, 0, MAGIC);
-        put(&mut bytes, VERSION_AT, HINT_VERSION.to_le_bytes());
+        let version = if self.has_flags { HINT_VERSION } else { VERSION_WITHOUT_FLAGS };
+        put(&mut bytes, VERSION_AT, version.to_le_bytes());
         put(&mut bytes, ID_AT, self.data_file_id.to_le_bytes());
         put(&mut bytes, SALT_AT, self.salt.0.to_le_bytes());
         put(&mut bytes, DATA_LEN_AT, self.data_len.to_le_bytes());
@@ -94,10 +103,11 @@ impl HintHeader {
         if u32_at(bytes, CRC_AT) != Some(crc32fast::hash(&bytes[..CRC_AT])) {
             return Err(Bad::Checksum);
         }
-        match u32_at(bytes, VERSION_AT).ok_or(Bad::Short)? {
-            HINT_VERSION => {}
+        let has_flags = match u32_at(bytes, VERSION_AT).ok_or(Bad::Short)? {
+            HINT_VERSION => true,
+            VERSION_WITHOUT_FLAGS => false,
             version => return Err(Bad::FormatVersion(version)),
-        }
+        };
         let head = |at: usize| {
             let field = |number: usize| u32_at(bytes, at + number * size_of::<u32>()).ok_or(Bad::Short);
             Ok(SectionHead { bytes: field(0)?, entries: field(1)?, crc: field(2)? })
@@ -106,6 +116,7 @@ impl HintHeader {
             data_file_id: u64_at(bytes, ID_AT).ok_or(Bad::Short)?,
             salt: Salt(u64_at(bytes, SALT_AT).ok_or(Bad::Short)?),
             data_len: u64_at(bytes, DATA_LEN_AT).ok_or(Bad::Short)?,
+            has_flags,
             sections: (HEADS_AT..CRC_AT).step_by(HEAD_LEN).map(head).collect::<Result<_, Bad>>()?,
         })
     }
@@ -132,13 +143,17 @@ pub(crate) struct HintEntry<'a> {
     pub(crate) expiry_ms: u64,
     /// Time of the append, in milliseconds since 1970; 0 if the record has none.
     pub(crate) written_ms: u64,
+    /// The user flags of a value; 0 if the hint does not state them.
+    pub(crate) user_flags: u64,
     pub(crate) key: &'a [u8],
 }
 
 impl<'a> HintEntry<'a> {
     /// Returns the bytes of the encoded entry.
     pub(crate) fn encoded_len(&self) -> usize {
-        let numbers = usize::from(self.bound_or_expiry().is_some()) + usize::from(self.written_ms != 0);
+        let numbers = usize::from(self.bound_or_expiry().is_some())
+            + usize::from(self.written_ms != 0)
+            + usize::from(self.user_flags != 0);
         KEY_AT + self.key.len() + numbers * size_of::<u64>()
     }
 
@@ -155,7 +170,9 @@ impl<'a> HintEntry<'a> {
             (None, true) => DATED,
             (None, false) => VALUE,
         };
-        let kind = kind | if self.written_ms == 0 { 0 } else { TIMED };
+        let kind = kind
+            | if self.written_ms == 0 { 0 } else { TIMED }
+            | if self.user_flags == 0 { 0 } else { FLAGGED };
         put(&mut fixed, 0, self.version.to_le_bytes());
         put(&mut fixed, ERA_AT, self.era.to_le_bytes());
         put(&mut fixed, OFFSET_AT, self.offset.to_le_bytes());
@@ -170,6 +187,9 @@ impl<'a> HintEntry<'a> {
         if self.written_ms != 0 {
             buffer.extend_from_slice(&self.written_ms.to_le_bytes());
         }
+        if self.user_flags != 0 {
+            buffer.extend_from_slice(&self.user_flags.to_le_bytes());
+        }
     }
 
     /// Decodes the entry at the beginning of `bytes`; returns it and the bytes after it.
@@ -179,14 +199,19 @@ impl<'a> HintEntry<'a> {
         let key_len = array_at(fixed, KEY_LEN_AT).map(u16::from_le_bytes).ok_or(Bad::Short)?;
         let rest = bytes.get(KEY_AT..).ok_or(Bad::Short)?;
         let (key, rest) = rest.split_at_checked(key_len.into()).ok_or(Bad::Short)?;
-        let (bound, expiry_ms, rest) = match kind & !TIMED {
+        let plain_kind = kind & !(TIMED | FLAGGED);
+        let (bound, expiry_ms, rest) = match plain_kind {
             VALUE | EXPIRING => (None, 0, rest),
             TOMBSTONE => number(rest).map(|(bound, rest)| (Some(bound), 0, rest))?,
             DATED => number(rest).map(|(expiry_ms, rest)| (None, expiry_ms, rest))?,
             _ => return Err(Bad::Kind(kind.into())),
         };
         let (written_ms, rest) = if kind & TIMED == 0 { (0, rest) } else { number(rest)? };
-        if kind & TIMED != 0 && written_ms == 0 || kind & !TIMED == DATED && expiry_ms == 0 {
+        let (user_flags, rest) = if kind & FLAGGED == 0 { (0, rest) } else { number(rest)? };
+        if kind & TIMED != 0 && written_ms == 0
+            || kind & FLAGGED != 0 && user_flags == 0
+            || plain_kind == DATED && expiry_ms == 0
+        {
             return Err(Bad::Fields);
         }
         let entry = Self {
@@ -195,9 +220,10 @@ impl<'a> HintEntry<'a> {
             offset: u32_at(fixed, OFFSET_AT).ok_or(Bad::Short)?,
             len: u32_at(fixed, LEN_AT).ok_or(Bad::Short)?,
             bound,
-            expires: matches!(kind & !TIMED, EXPIRING | DATED),
+            expires: matches!(plain_kind, EXPIRING | DATED),
             expiry_ms,
             written_ms,
+            user_flags,
             key,
         };
         Ok((entry, rest))
@@ -253,13 +279,15 @@ mod tests {
         #[test]
         fn entries_read_back(
             version: u64, era: u32, offset: u32, len: u32, bound: Option<u64>, expires: bool, written_ms: u64,
-            timed: bool, expiry_ms: Option<u64>, key: Vec<u8>, more: Vec<u8>,
+            timed: bool, expiry_ms: Option<u64>, flags: Option<u64>, key: Vec<u8>, more: Vec<u8>,
         ) {
             let expires = expires && bound.is_none();
             let written_ms = if timed { written_ms } else { 0 };
             let expiry_ms = expiry_ms.filter(|_| expires).unwrap_or(0);
-            let key = &key[..];
-            let entry = HintEntry { version, era, offset, len, bound, expires, expiry_ms, written_ms, key };
+            let (key, user_flags) = (&key[..], flags.unwrap_or(0));
+            let entry = HintEntry {
+                version, era, offset, len, bound, expires, expiry_ms, written_ms, user_flags, key,
+            };
             let mut bytes = Vec::new();
             entry.encode(&mut bytes);
             prop_assert_eq!(bytes.len(), entry.encoded_len());
@@ -277,10 +305,10 @@ mod tests {
 
         #[test]
         fn header_reads_back_and_no_flipped_bit_passes(
-            id: u64, salt: u64, data_len: u64, bit in 0..HINT_HEADER_LEN * 8,
+            id: u64, salt: u64, data_len: u64, has_flags: bool, bit in 0..HINT_HEADER_LEN * 8,
         ) {
             let sections = vec![SectionHead { bytes: 1, entries: 2, crc: 3 }; PARTITIONS.into()];
-            let header = HintHeader { data_file_id: id, salt: Salt(salt), data_len, sections };
+            let header = HintHeader { data_file_id: id, salt: Salt(salt), data_len, has_flags, sections };
             let mut bytes = header.encode();
             prop_assert_eq!(HintHeader::decode(&bytes), Ok(header));
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -53,25 +53,28 @@ struct Scanned {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Digest {
     entries: u64,
-    /// Of the entries without their expiries.
+    /// Of the entries without their expiries and flags.
     sum: u64,
     /// Of the expiries; 0 for a hint of a release, which states none.
     expiries: u64,
+    /// Of the user flags; likewise.
+    flags: u64,
 }
 
 impl Digest {
     fn add(&mut self, entry: &HintEntry<'_>, buffer: &mut Vec<u8>) {
         buffer.clear();
-        HintEntry { expiry_ms: 0, ..*entry }.encode(buffer);
+        HintEntry { expiry_ms: 0, user_flags: 0, ..*entry }.encode(buffer);
         let hash = xxh3_64(buffer);
         self.entries += 1;
         self.sum = self.sum.wrapping_add(hash);
         self.expiries = self.expiries.wrapping_add(entry.expiry_ms.wrapping_mul(hash | 1));
+        self.flags = self.flags.wrapping_add(entry.user_flags.wrapping_mul(hash | 1));
     }
 
     /// Returns whether this digest of a hint matches that of its data file.
     fn matches(self, data: Self) -> bool {
-        self == data || self == Self { expiries: 0, ..data }
+        [data, Self { flags: 0, ..data }, Self { expiries: 0, flags: 0, ..data }].contains(&self)
     }
 }
 

@@ -39,7 +39,7 @@ impl Filling {
         }
         let mut parts = Vec::new();
         for (slot, (entries, first, last)) in by_file {
-            let hinted = (!needs_flags).then_some(usize::from(first)..usize::from(last) + 1);
+            let hinted = (usize::from(first)..usize::from(last) + 1, needs_flags);
             let file =
                 sources.files.get(slot).filter(|_| stretches::has_cold(sources.files, &entries, SAMPLES));
             parts.extend(file.and_then(|file| Part::cheapest(sources, file, entries, hinted, cost_max)));

@@ -45,13 +45,12 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Returns `None` if the records are cheaper to read one by one. `hinted`: their partitions, if the hint
-    /// has all that the walk needs.
+    /// Returns `None` if the records are cheaper to read one by one. `partitions`: theirs.
     pub(super) fn cheapest(
         sources: Sources<'_>,
         file: Arc<DataFile>,
         mut entries: Vec<Entry>,
-        hinted: Option<Range<usize>>,
+        (partitions, needs_flags): (Range<usize>, bool),
         cost_max: u64,
     ) -> Option<Self> {
         entries.sort_unstable_by_key(|entry| entry.location().offset);
@@ -66,8 +65,8 @@ impl Part {
         }
         let without_hint = cost + (entries.len() - dense.len()) as u64;
         // The header of a hint is one further read.
-        let by_hint = hinted.filter(|_| without_hint > 2).and_then(|partitions| {
-            let hint = open_hint(sources, &file)?;
+        let by_hint = Some(partitions).filter(|_| without_hint > 2).and_then(|partitions| {
+            let hint = open_hint(sources, &file).filter(|hint| hint.has_flags || !needs_flags)?;
             let cost = 2 + partitions.clone().map(|it| hint.bytes_of(it)).sum::<u64>() / BYTES_PER_COST;
             let pays = cost < without_hint.min(cost_max) && GAIN_MIN * cost <= entries.len() as u64;
             pays.then_some((Left::Hint(partitions, None), cost))
@@ -113,7 +112,7 @@ impl Part {
                 let take = |hinted: HintEntry<'_>| {
                     let place = entries.binary_search_by_key(&hinted.offset, |it| it.location().offset);
                     if let Some(entry) = place.ok().map(|at| &entries[at]).filter(|it| states(&hinted, it)) {
-                        add(entry, hinted.key, hinted.expiry_ms, 0);
+                        add(entry, hinted.key, hinted.expiry_ms, hinted.user_flags);
                     }
                 };
                 let read = read_hint(sources, self.hint.as_ref()?, (partitions, walk), take);

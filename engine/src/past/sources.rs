@@ -17,7 +17,7 @@ use crate::core::Core;
 use crate::data_file::open_to_read;
 use crate::error::{IoError, ReadError};
 use crate::file_scan::Bounds;
-use crate::file_system::FileHandle;
+use crate::file_system::{FileHandle, passing};
 use crate::format::hint::{HintEntry, section_entries};
 use crate::format::standing::Standing;
 use crate::format::{Bad, Era, FILE_HEADER_LEN, FileHeader, Kind, Parsed};
@@ -46,8 +46,8 @@ struct Source {
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     source: Arc<Source>,
-    offset: u32,
-    len: u32,
+    pub(super) offset: u32,
+    pub(super) len: u32,
 }
 
 /// The files of a lookup in one partition.
@@ -204,21 +204,37 @@ impl Source {
 }
 
 impl Place {
+    pub(super) fn file(&self) -> &FileHeader {
+        &self.source.header
+    }
+
+    pub(super) fn open(&self, core: &Core) -> Result<Arc<dyn FileHandle>, IoError> {
+        open_to_read(&**core.directory.file_system(), &self.source.path)
+    }
+
+    pub(super) fn is_cold(&self, core: &Core) -> bool {
+        self.open(core).is_ok_and(|file| passing::is_cold(&*file, self.offset.into(), self.len as usize))
+    }
+
     /// Reads the record.
     pub(crate) fn read(&self, core: &Core) -> Result<Record, ReadError> {
         let (Source { path, header, .. }, offset, len) = (&*self.source, self.offset, self.len);
-        let handle = open_to_read(&**core.directory.file_system(), path)?;
         let mut bytes = vec![0; len as usize];
-        handle.read_exact_at(&mut bytes, offset.into()).map_err(|e| IoError::new("read", path, e))?;
-        let Parsed { header, key, value } =
-            Parsed::parse(&bytes, header.salt).map_err(|bad| damaged(path.clone(), offset.into(), bad))?;
-        Ok(Record {
-            key: Bytes::copy_from_slice(key),
-            version: header.version,
-            expiry_ms: header.expiry_ms,
-            user_flags: header.user_flags,
-            value: (header.kind == Kind::Value).then(|| Bytes::copy_from_slice(value)),
-        })
+        self.open(core)?
+            .read_exact_at(&mut bytes, offset.into())
+            .map_err(|e| IoError::new("read", path, e))?;
+        let parsed = Parsed::parse(&bytes, header.salt);
+        Ok(record_of(&parsed.map_err(|bad| damaged(path.clone(), offset.into(), bad))?))
+    }
+}
+
+pub(super) fn record_of(Parsed { header, key, value }: &Parsed<'_>) -> Record {
+    Record {
+        key: Bytes::copy_from_slice(key),
+        version: header.version,
+        expiry_ms: header.expiry_ms,
+        user_flags: header.user_flags,
+        value: (header.kind == Kind::Value).then(|| Bytes::copy_from_slice(value)),
     }
 }
 

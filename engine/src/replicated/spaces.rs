@@ -71,8 +71,8 @@ impl Store {
         scan::keys_page(&self.0, partition, from, limit, (Listed::Of(space), Needed::Values), keep)
     }
 
-    /// Does the same, but `keep` gets only the flags of a record. So no large value is in memory. Without
-    /// `keep`, the keys of cold records may come from hints.
+    /// Does the same, but `keep` gets only the flags of a record. So no large value is in memory, and the
+    /// keys of cold records may come from hints.
     #[doc(hidden)]
     pub fn space_page_by_flags(
         &self,

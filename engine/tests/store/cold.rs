@@ -302,6 +302,20 @@ fn walks_need_one_call_for_many_cold_keys_with_hints_and_without() {
 }
 
 #[test]
+fn walk_by_flags_needs_one_call_for_many_large_values() {
+    let disk = FaultyFileSystem::new();
+    let store = open(&disk);
+    let flagged = |record: Record| Record { user_flags: record.version % 2, ..record };
+    let all = Vec::from_iter(records(1, [40_000; 400]).into_iter().map(flagged));
+    all.iter().for_each(|record| store.apply(vec![record.clone()]).unwrap());
+    store.write_all_hints().unwrap();
+    disk.evict();
+    let before = disk.calls();
+    assert_eq!(walk(&store, "typed", || ()), names_of(&all, "typed"));
+    assert!(disk.calls() - before <= 20, "{} calls", disk.calls() - before);
+}
+
+#[test]
 fn walks_through_a_huge_partition_read_its_hints_for_a_window_that_grows_with_the_store() {
     // The hints are too long for a usual window.
     const KEYS: u64 = 100_000;

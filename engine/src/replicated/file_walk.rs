@@ -1,0 +1,85 @@
+//! Reads chosen records in the order of their files, for a job to which that order is all the same.
+
+use super::Store;
+use crate::data_file::Stored;
+use crate::keydir::Listed;
+use crate::record::Record;
+use crate::scan::POSITION_STEP;
+use crate::slots::Partition;
+use crate::spaces::Space;
+use crate::stretches::{self, has_cold, is_dense, place_of, stretches};
+use crate::table::Entry;
+
+/// Entries that are listed under one lock of the keydir.
+const LISTED_PER_STEP: usize = 1024;
+/// Records of which it examines whether they are cold: of the whole walk, and of one stretch.
+const SAMPLES: (usize, usize) = (64, 4);
+/// Upper bound of the records of one step.
+const STEP_RECORDS_MAX: usize = 4096;
+
+/// The records that are left to read, each with a note of the job.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct FileWalk<T> {
+    wanted: Vec<(Entry, T)>,
+    /// Number of those that were read or passed over. They are sorted once it is not 0.
+    done: usize,
+}
+
+impl<T> Default for FileWalk<T> {
+    fn default() -> Self {
+        Self { wanted: Vec::new(), done: 0 }
+    }
+}
+
+impl<T: Copy> FileWalk<T> {
+    /// Adds the live records of a space. Reads no disk.
+    pub fn add_space(&mut self, store: &Store, (partition, space): (Partition, Space), note: T) {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let entries;
+            (entries, next) =
+                store.0.keydir.page(partition, from, LISTED_PER_STEP, POSITION_STEP, Listed::Of(space));
+            self.wanted.extend(entries.into_iter().map(|entry| (entry, note)));
+        }
+    }
+
+    /// Adds the live record of a key, and those of other keys at its position. Reads no disk.
+    pub fn add_key(&mut self, store: &Store, key: &[u8], note: T) {
+        let found = store.found(key);
+        self.wanted.extend(found.as_slice().iter().filter(|it| !it.is_tombstone()).map(|it| (*it, note)));
+    }
+
+    /// Returns whether a sample of its records has a cold one.
+    pub fn has_cold(&self, store: &Store) -> bool {
+        let mut samples = self.wanted.iter().step_by(self.wanted.len().div_ceil(SAMPLES.0).max(1));
+        samples.any(|(entry, _)| store.0.files.is_cold(entry.location()))
+    }
+
+    /// Reads the next stretch of a file; `None` after the last. A record may have been replaced meanwhile.
+    /// Leaves out those that are damaged or were moved, and cold ones that lie too far apart. Blocks.
+    pub fn step(&mut self, store: &Store) -> Option<Vec<(Record, T)>> {
+        if self.done == 0 {
+            self.wanted.sort_unstable_by_key(|(entry, _)| place_of(entry));
+        }
+        let (left, files) = (&self.wanted[self.done..], &store.0.files);
+        let file = left.first()?.0.location().file;
+        let of_file = left.iter().map(|(entry, _)| *entry).take_while(|it| it.location().file == file);
+        let entries = Vec::from_iter(of_file.take(STEP_RECORDS_MAX));
+        let stretch = stretches(&entries).next()?;
+        self.done += stretch.len();
+        let found: Vec<(&Entry, Stored)> = if !has_cold(files, stretch, SAMPLES.1) {
+            let read = |entry| Some((entry, files.read(Entry::location(entry)).ok()?));
+            stretch.iter().filter_map(read).filter(|(entry, it)| stretches::is_meant(entry, it)).collect()
+        } else if is_dense(stretch) {
+            stretches::read(files, stretch).collect()
+        } else {
+            Vec::new()
+        };
+        let mut notes = left.iter();
+        let with_note = |(entry, stored): (&Entry, Stored)| {
+            Some((stored.into_record(), notes.find(|(other, _)| other == entry)?.1))
+        };
+        Some(found.into_iter().filter_map(with_note).collect())
+    }
+}

@@ -1,0 +1,134 @@
+//! A walk through changed keys whose records are outside the page cache: it reads long stretches, and has
+//! the pages of a walk that reads each record, whatever happens to its temporary file.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use caskade_engine::history::HistoryLimits;
+use caskade_engine::past::{ChangedKey, ChangedKeys, ChangedWalk, Spools};
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::{Partition, partition_of};
+use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall};
+use caskade_engine::{Options, Record};
+
+const KEYS: u64 = 6_000;
+const VALUE_BYTES: usize = 300;
+
+struct Harmed {
+    disk: FaultyFileSystem,
+    store: Store,
+    partitions: Vec<Partition>,
+    spools: Arc<Spools>,
+}
+
+impl Harmed {
+    /// After the time 2,000, keys in so many partitions were deleted, changed, written again as they were,
+    /// or created.
+    fn new(tags: u64) -> Self {
+        let disk = FaultyFileSystem::new();
+        let options = Options { background: false, max_file_size: 1 << 20, ..Options::new("/store") };
+        let store = Store::open_on(Arc::new(disk.clone()), options).unwrap().0;
+        let now_ms = Arc::new(AtomicU64::new(1_000));
+        let clock = Arc::clone(&now_ms);
+        store.set_clock(move || Some(clock.load(Ordering::Relaxed)));
+        store.set_history(HistoryLimits { keep_ms: u64::MAX, bytes_max: u64::MAX }).unwrap();
+        let record = |number: u64, version, content: Option<u64>| Record {
+            key: format!("{{{}}}{number}", number % tags).into(),
+            version,
+            expiry_ms: 0,
+            user_flags: number % 3,
+            value: content.map(|content| format!("{content:0VALUE_BYTES$}").into()),
+        };
+        (0..KEYS).for_each(|it| store.apply(vec![record(it, 1 + it, Some(it))]).unwrap());
+        now_ms.store(3_000, Ordering::Relaxed);
+        for number in 0..KEYS {
+            let version = 1 + KEYS + number;
+            let harm = match number / tags % 4 {
+                0 => Record { user_flags: 0, ..record(number, version, None) },
+                1 => record(number, version, Some(number + 1)),
+                2 => record(number, version, Some(number)),
+                _ => record(KEYS * tags + number, version, Some(0)),
+            };
+            store.apply(vec![harm]).unwrap();
+        }
+        store.write_all_hints().unwrap();
+        let mut partitions =
+            Vec::from_iter((0..tags).map(|tag| partition_of(format!("{{{tag}}}").as_bytes())));
+        partitions.sort_unstable();
+        partitions.dedup();
+        Self { disk, store, partitions, spools: Arc::default() }
+    }
+
+    /// Returns the changed keys, and calls `between` after each page.
+    fn walk(&self, reads_ahead: bool, mut between: impl FnMut()) -> Vec<ChangedKey> {
+        let mut found = Vec::new();
+        for &partition in &self.partitions {
+            let (mut walk, mut next) = (ChangedWalk::default(), Some(0));
+            while let Some(from) = next {
+                walk.expect(if reads_ahead { self.partitions.clone() } else { Vec::new() }, &self.spools);
+                let question = ChangedKeys { after_ms: 2_000, until_ms: 4_000, prefix: "".into(), from };
+                let page = self.store.walk_changed_keys(partition, &question, &mut walk).unwrap();
+                found.extend(page.keys);
+                next = page.next;
+                between();
+            }
+        }
+        found
+    }
+
+    fn reads_of(&self, work: impl FnOnce()) -> u64 {
+        let reads = Arc::new(AtomicU64::new(0));
+        let count = Arc::clone(&reads);
+        self.disk.evict();
+        self.disk.watch_reads(move || _ = count.fetch_add(1, Ordering::Relaxed));
+        work();
+        reads.load(Ordering::Relaxed)
+    }
+}
+
+#[test]
+fn changed_keys_need_one_read_for_many_cold_records_also_in_several_spools() {
+    for (tags, free_bytes) in [(1, None), (5, None), (1, Some(8 << 20)), (5, Some(8 << 20))] {
+        let harmed = Harmed::new(tags);
+        let mut expected = Vec::new();
+        assert!(harmed.reads_of(|| expected = harmed.walk(false, || ())) > KEYS);
+        assert_eq!(expected.len() as u64, KEYS / 4 * 3);
+        harmed.disk.set_free_bytes(free_bytes);
+        let files = harmed.disk.files();
+        let reads = harmed.reads_of(|| assert!(harmed.walk(true, || ()) == expected));
+        assert!(reads <= KEYS / 20, "{reads} reads in {tags} partitions with {free_bytes:?} free bytes");
+        assert_eq!(harmed.disk.files(), files);
+    }
+}
+
+#[test]
+fn merges_and_a_full_disk_change_no_page() {
+    for page in 0..8 {
+        for fills_disk in [false, true] {
+            let harmed = Harmed::new(100);
+            let expected = harmed.walk(false, || ());
+            harmed.disk.evict();
+            let mut pages = 0;
+            let found = harmed.walk(true, || {
+                match (pages == page, fills_disk) {
+                    (true, true) => harmed.disk.inject(Fault::disk_full(FileCall::Write, 0).lasting()),
+                    (true, false) => drop(harmed.store.merge().unwrap()),
+                    (false, _) => {}
+                }
+                pages += 1;
+            });
+            assert!(found == expected, "after page {page}; the disk is full: {fills_disk}");
+        }
+    }
+}
+
+#[test]
+fn unused_spool_gives_its_space_back() {
+    let harmed = Harmed::new(5);
+    harmed.disk.evict();
+    let before = harmed.disk.used_bytes();
+    harmed.walk(true, || ());
+    assert!(harmed.disk.used_bytes() > before + KEYS * VALUE_BYTES as u64);
+    (0..=60).for_each(|_| harmed.spools.age(false));
+    assert_eq!(harmed.disk.used_bytes(), before);
+}
