@@ -114,9 +114,12 @@ impl Surroundings for Here<'_> {
     }
 
     fn outline(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
-        // A flush deletes the keys that it has just listed. A head is removed like a string, as a blind write
-        // replaces it, unless the expiry of its fields may have ended its key.
         let engine = &self.shared.engine;
+        if !engine.is_live(key) && !self.shared.damage.is_in(self.partition) {
+            return Ok(None);
+        }
+        // A flush or an undo deletes the keys that it has just listed. A head is removed like a string, as a
+        // blind write replaces it, unless the expiry of its fields may have ended its key.
         if let Some(record) = engine.named_record(key).filter(|_| !engine.is_live(&alarm_key(key))) {
             return self.proven(Some(record));
         }

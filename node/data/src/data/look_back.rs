@@ -17,13 +17,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::history::HistoryLimits;
-use caskade_engine::past::{ChangedKeys, ChangedPage, ChangedWalk};
+use caskade_engine::past::{ChangedKeys, ChangedPage, ChangedWalk, Spools};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{PARTITIONS, partition_of};
 use caskade_engine::spaces::is_internal;
 use caskade_engine::{ReadError, Record, SyncPolicy, Version};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use self::returned::{Returned, as_registered, registration_between};
 use super::numbers::{self, read_metadata};
@@ -161,6 +161,8 @@ pub struct LookBack {
     inheritances: Semaphore,
     /// Walks that have a next page, newest first, each with the monotonic time of its last page.
     walks: Mutex<VecDeque<(u64, ChangedWalk)>>,
+    /// The former records that were sorted ahead for them.
+    spools: Arc<Spools>,
     /// [`HistoryStatus::given_up_bytes`](caskade_engine::history::HistoryStatus::given_up_bytes) that was
     /// reported.
     reported_bytes: Mutex<u64>,
@@ -191,6 +193,7 @@ impl LookBack {
             lookups: Semaphore::new(LOOKUPS_MAX),
             inheritances: Semaphore::new(LOOKUPS_MAX),
             walks: Mutex::default(),
+            spools: Arc::default(),
             reported_bytes: Mutex::default(),
             configured: Mutex::default(),
             without_history: Mutex::default(),
@@ -342,6 +345,7 @@ impl LookBack {
         drop(periods);
         let monotonic_ms = self.shared.host.monotonic_ms();
         self.walks.lock().retain(|(used_ms, _)| monotonic_ms < used_ms + WALK_KEPT_MS);
+        self.spools.age(self.shared.engine.is_space_low());
         let given_up = self.shared.engine.history().given_up_bytes;
         let mut reported = self.reported_bytes.lock();
         if given_up > *reported {
@@ -502,6 +506,7 @@ impl LookBack {
         // Read first, too: a copy that becomes complete meanwhile may have lacked records at first.
         let before_ms = self.complete_since_ms(partition);
         let mut walk = self.take_walk(partition, &question).unwrap_or_default();
+        walk.expect(self.asked_with(partition), &self.spools);
         let page = self.look_up(move |shared| {
             shared.engine.walk_changed_keys(partition, &question, &mut walk).map(|page| (page, walk))
         });
@@ -517,6 +522,15 @@ impl LookBack {
         // Read last: what a merge removed during the lookup makes the time later.
         let since_ms = before_ms.zip(self.complete_since_ms(partition));
         Ok((since_ms.map(|(before_ms, after_ms)| before_ms.max(after_ms)), page, later))
+    }
+
+    /// Returns the partitions about which an undo is likely to ask this node, if it asks about this one. It
+    /// asks primaries first.
+    fn asked_with(&self, partition: Partition) -> Vec<Partition> {
+        let (state, node) = (self.shared.state(), self.shared.node);
+        let is_primary = |partition| state.primary(partition) == Some(node);
+        let held = state.replicas_on(node).map(|(partition, _)| partition);
+        held.filter(|other| is_primary(*other) == is_primary(partition)).collect()
     }
 
     /// Removes and returns the walk that a question continues.
@@ -547,8 +561,10 @@ impl LookBack {
     ) -> Result<T, Failure> {
         let _permit = self.lookups.acquire().await;
         let shared = Arc::clone(&self.shared);
-        let found = tokio::task::spawn_blocking(move || look_up(&shared)).await;
-        let found = found.map_err(|_| Failure::Refused("the lookup failed; try it again".to_owned()))?;
+        let (sender, found) = oneshot::channel();
+        self.shared.host.spawn_reader(move || drop(sender.send(look_up(&shared))));
+        let found =
+            found.await.map_err(|_| Failure::Refused("the lookup failed; try it again".to_owned()))?;
         found.map_err(|error| match error {
             ReadError::Damaged { .. } => Failure::Damaged(error.to_string()),
             ReadError::Io(_) => Failure::Refused(error.to_string()),

@@ -18,9 +18,10 @@ use super::execute::{
 use super::pending::{Records, records_bytes};
 use super::primary::{Phase, Primary};
 use crate::id::Partition;
+use crate::kv::collection::Head;
 use crate::kv::{
-    Action, Concluded, Draft, Entry, Failure, KEYS_MAX, Newest, Operation, STEPS_MAX, Step, Transaction,
-    beyond_limit, is_head,
+    Action, Concluded, Draft, Entry, Event, Failure, KEYS_MAX, NewEntry, Newest, Operation, STEPS_MAX, Step,
+    Transaction, beyond_limit, is_head,
 };
 
 /// Upper bound of the bytes of values that one transaction reads: they are in memory at the same time.
@@ -103,16 +104,24 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         transaction: &Transaction,
     ) -> Result<Decided, Stopped<N::Damage>> {
         let (mut saw_pending, mut room) = (false, READ_BYTES_MAX);
-        // Plain SETs wait for no cold record, and can replace a damaged one.
-        let is_blind =
-            |step: &Step| matches!(step, Step::One(it) if needs_no_state(&it.action, now.notified));
+        // Plain SETs and loads wait for no cold record, and can replace a damaged one.
+        let is_blind = |step: &Step| match step {
+            Step::One(operation) => needs_no_state(&operation.action, now.notified),
+            Step::Load { entries, replace: true } => {
+                !now.notified.select(Event::New)
+                    && !now.notified.select(Event::Expired)
+                    && entries.iter().all(|(_, entry)| !has_pages(entry))
+            }
+            _ => false,
+        };
         let reads_nothing = transaction.watched.is_empty() && transaction.steps.iter().all(is_blind);
         let only_deletes = only_deletes(transaction);
+        let only_loads = transaction.steps.iter().all(|step| matches!(step, Step::Load { .. }));
         let read = |key: &Bytes| {
             if reads_nothing {
                 return Ok(None);
             }
-            let found = match only_deletes {
+            let found = match only_deletes || only_loads && !self.is_live(node, key) {
                 true => self.newest_outline(node, key, &mut saw_pending)?,
                 false => self.newest_entry(node, key, &mut saw_pending)?,
             };
@@ -162,6 +171,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         node.kept_lease().then_some(newest)
     }
+}
+
+fn has_pages(entry: &NewEntry) -> bool {
+    is_head(entry.user_flags) && Head::decode(&entry.value).is_none_or(|head| head.paging.is_some())
 }
 
 /// Returns whether a transaction needs no value, because it does nothing but delete keys.

@@ -58,6 +58,7 @@ const CASES: &[(&str, Course)] = cases! {
     "scrub repair voters" => jobs::checks,
     "healing" => jobs::healing,
     "transactions merges hints tombstones history" => jobs::overwrites,
+    "restore CASK.HISTORY" => walks::undo,
     "database" => walks::change_of_placement,
     "copies release" => jobs::join,
     "eviction" => jobs::eviction,
@@ -78,10 +79,6 @@ const NO_WALKS: &[(&str, &str)] = &[
     ("SWAPDB", "it exchanges two numbers"),
     ("snapshot", "it links or copies whole files"),
     ("import", "it writes keys of another server, and reads them by name"),
-    (
-        "restore CASK.HISTORY",
-        "they find keys in hints, and read a former value only for a key that has changed",
-    ),
 ];
 
 /// Three nodes with [`KEYS`] strings that expire in a day.
