@@ -3,9 +3,11 @@
 //!
 //! Any write may replace a head without reading it. So a partition gets a *pass* through its anchors after it
 //! was written or one of its stages has ended, and none while it is idle. A pass reads only the anchors that
-//! are new, or whose [owners] have changed. A node without collections starts no task.
+//! are new, or whose [owners] have changed. The first one of a term follows a [survey]. A node without
+//! collections starts no task.
 
 mod owners;
+mod survey;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::owners::Owners;
+use self::survey::Survey;
 use super::cells::{Cells, Reply, Role};
 use super::execute::Readable;
 use crate::api::backlog::{Backlog, Job};
@@ -42,6 +45,8 @@ const ROOT_PAUSE_US: u64 = 200;
 const RECORD_PAUSE_US: u64 = 20;
 /// Pause for each page number that was looked up, in microseconds.
 const PROBE_PAUSE_US: u64 = 1;
+/// Pause for each stretch that a survey has read, in microseconds: it takes about a third of a cloud volume.
+const STRETCH_PAUSE_US: u64 = 4_000;
 /// Shortest pause, in microseconds. Shorter ones are added up.
 const PAUSE_US_MIN: u64 = 5_000;
 /// Age of a pass from which on its steps that free pages cost no pause: clients may make garbage faster than
@@ -83,6 +88,8 @@ pub(super) struct Sweeper {
     needs: Mutex<Vec<Need>>,
     /// The unfinished passes, which take turns.
     passes: Mutex<VecDeque<Pass>>,
+    /// Those of the partitions without notes, until a survey takes them.
+    first_passes: Mutex<Vec<Pass>>,
     is_running: AtomicBool,
     owners: Owners,
 }
@@ -91,8 +98,8 @@ impl Sweeper {
     /// Creates the sweeper of a node that has made no pass.
     pub(super) fn new(cells: &Arc<Cells>) -> Arc<Self> {
         let needs = Mutex::new(all_partitions().map(|_| Need::Due).collect());
-        let (passes, is_running, owners) = Default::default();
-        Arc::new(Self { cells: Arc::clone(cells), needs, passes, is_running, owners })
+        let (passes, first_passes, is_running, owners) = Default::default();
+        Arc::new(Self { cells: Arc::clone(cells), needs, passes, first_passes, is_running, owners })
     }
 
     /// Begins the passes that are due, and a task for them unless one runs.
@@ -101,6 +108,7 @@ impl Sweeper {
         let began_ms = shared.host.monotonic_ms();
         let has_roots = |partition: &_| shared.engine.space_stats(*partition, Space::Roots).live_keys > 0;
         self.owners.retain(|partition| has_roots(&partition) && self.cells.serves(partition));
+        let mut due = Vec::new();
         for partition in all_partitions().filter(has_roots) {
             let Some(began_at) = self.published(partition) else { continue };
             let need = &mut self.needs.lock()[usize::from(partition)];
@@ -113,11 +121,17 @@ impl Sweeper {
                 *need = Need::InPass(began_ms);
                 let pass =
                     Pass { partition, began_at, began_ms, from: 0, is_whole: true, until_ms: u64::MAX };
-                self.passes.lock().push_back(pass);
+                due.push(pass);
             }
         }
+        // At one time, so that one survey has all of them.
+        let (first, later): (Vec<Pass>, Vec<Pass>) =
+            due.into_iter().partition(|it| self.owners.is_new(it.partition));
+        self.first_passes.lock().extend(first);
+        self.passes.lock().extend(later);
         shared.backlogs.note(Job::Sweep, self.backlog(began_ms));
-        if !self.passes.lock().is_empty() && !self.is_running.swap(true, Ordering::AcqRel) {
+        let has_work = !self.passes.lock().is_empty() || !self.first_passes.lock().is_empty();
+        if has_work && !self.is_running.swap(true, Ordering::AcqRel) {
             shared.host.spawn(Arc::clone(self).run());
         }
     }
@@ -151,27 +165,62 @@ impl Sweeper {
 
     async fn run(self: Arc<Self>) {
         let (next, mut pause_us) = (|| self.passes.lock().pop_front(), 0);
-        while let Some(mut pass) = next() {
-            let (swept, goes_on) = self.step(&mut pass).await;
-            let is_late = self.cells.shared.host.monotonic_ms() >= pass.began_ms + LATE_MS;
-            if goes_on {
-                self.passes.lock().push_back(pass);
-            } else {
-                let need =
-                    if pass.is_whole { Need::CleanAt(pass.began_at, pass.until_ms) } else { Need::Due };
-                self.needs.lock()[usize::from(pass.partition)] = need;
+        // With the passes that wait for it. The others go on between its steps.
+        let mut survey: Option<(Survey, Vec<Pass>)> = None;
+        loop {
+            survey = survey.or_else(|| self.begin_survey());
+            if let Some((running, waiting)) = &mut survey {
+                match blocking(|| running.step(&self.cells.shared.engine, &self.owners)) {
+                    Some(0) => pause_us += RECORD_PAUSE_US,
+                    Some(_) => pause_us += STRETCH_PAUSE_US,
+                    None => {
+                        self.passes.lock().extend(std::mem::take(waiting));
+                        survey = None;
+                    }
+                }
             }
-            if is_late && swept.records > 0 {
-                continue;
+            match next() {
+                Some(pass) => pause_us += self.take_turn(pass).await,
+                None if survey.is_none() => break,
+                None => {}
             }
-            pause_us += swept.roots.max(1) as u64 * ROOT_PAUSE_US
-                + swept.records as u64 * RECORD_PAUSE_US
-                + swept.probes as u64 * PROBE_PAUSE_US;
             if pause_us >= PAUSE_US_MIN {
                 tokio::time::sleep(Duration::from_micros(std::mem::take(&mut pause_us))).await;
             }
         }
         self.is_running.store(false, Ordering::Release);
+    }
+
+    /// Begins a survey for the partitions that are new to this node, if that pays, and takes their passes.
+    fn begin_survey(&self) -> Option<(Survey, Vec<Pass>)> {
+        let new: Vec<Pass> = std::mem::take(&mut *self.first_passes.lock());
+        let partitions = Vec::from_iter(new.iter().map(|pass| pass.partition));
+        let survey = partitions
+            .first()
+            .and_then(|_| blocking(|| Survey::begin(&self.cells.shared.engine, &partitions)));
+        let Some(survey) = survey else {
+            self.passes.lock().extend(new);
+            return None;
+        };
+        Some((survey, new))
+    }
+
+    /// Does one step of a pass. Returns the pause that this costs, in microseconds.
+    async fn take_turn(&self, mut pass: Pass) -> u64 {
+        let (swept, goes_on) = self.step(&mut pass).await;
+        let is_late = self.cells.shared.host.monotonic_ms() >= pass.began_ms + LATE_MS;
+        if goes_on {
+            self.passes.lock().push_back(pass);
+        } else {
+            let need = if pass.is_whole { Need::CleanAt(pass.began_at, pass.until_ms) } else { Need::Due };
+            self.needs.lock()[usize::from(pass.partition)] = need;
+        }
+        if is_late && swept.records > 0 {
+            return 0;
+        }
+        swept.roots.max(1) as u64 * ROOT_PAUSE_US
+            + swept.records as u64 * RECORD_PAUSE_US
+            + swept.probes as u64 * PROBE_PAUSE_US
     }
 
     /// Sweeps the next roots of a pass, and waits until that is published. Returns whether more follow.

@@ -1,7 +1,7 @@
 //! The anchors that the sweeper has found in use, so that it reads none of them again while nothing changes.
 //!
 //! Invariant: an anchor is passed over only while the keydir has the two versions that the sweeper has
-//! judged. No version has two contents, so failovers do no harm. A primary without notes reads all anchors.
+//! judged. No version has two contents, so failovers do no harm. A new primary has no notes.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,12 @@ impl Owners {
         let notes =
             found.iter().map(|Owned { anchor: (position, version), head }| (*position, (*version, *head)));
         self.0.lock().entry(partition).or_default().extend(notes);
+    }
+
+    /// Returns whether a partition has had no pass since this node serves it, and notes that it gets one.
+    pub(super) fn is_new(&self, partition: Partition) -> bool {
+        let mut all = self.0.lock();
+        !all.contains_key(&partition) && all.insert(partition, BTreeMap::new()).is_none()
     }
 
     /// Drops the notes that no longer hold between two positions, where the partition has the `listed` roots.

@@ -1,5 +1,7 @@
 //! The sweeper of a node whose collections are outside the page cache.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::Space;
 use caskade_engine::testing::{Fault, FileCall};
@@ -63,8 +65,15 @@ async fn sweeper_reads_only_changed_collections_and_frees_their_cold_pages() {
             change(&plane, format!("{tag}{number}"), "add").await;
         }
         let (sweeper, pages) = (Sweeper::new(&plane.cells), count(&plane, Space::Pages));
+        let reads = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&reads);
         disk.evict();
+        disk.watch_reads(move || _ = counted.fetch_add(1, Ordering::Relaxed));
         sweep(&sweeper).await;
+        assert!(
+            (1..=LISTS / 10).contains(&reads.load(Ordering::Relaxed)),
+            "{reads:?} reads in the first pass"
+        );
 
         for number in 0..LISTS {
             set(&plane, format!("{tag}{{{number}}} is beside its list")).await;
