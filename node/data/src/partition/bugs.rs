@@ -54,6 +54,8 @@ caskade_engine::planted_bugs! {
         NewJournalHidesVotes,
         /// Pipelines on skewed keys run in many small groups, which take each other's locks.
         HotKeysSplitQueues,
+        /// On slow links, such pipelines run apart after one wait in vain, and never form a crowd.
+        CrowdScattersOnSlowLinks,
         /// R7: an entry node executes a delegated piece whose answer it has lost, without its receipt.
         LostPieceRunsAgain,
     }

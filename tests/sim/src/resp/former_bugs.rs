@@ -64,6 +64,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     Mutation::HeadBeforePages => replication::append_fails_before_the_copy_of_its_key,
     DataBug::AbandonedLockStays => requests::transaction_gives_up_behind_a_lock,
     DataBug::HotKeysSplitQueues => crowds::pipelines_of_all_nodes_share_their_locks_and_votes,
+    DataBug::CrowdScattersOnSlowLinks => crowds::crowd_forms_on_slow_links,
     DataBug::LostPieceRunsAgain => crowds::node_fails_with_the_pieces_of_others,
     DataBug::ListsWithoutState => requests::new_node_lists_another_database,
     DataBug::DatesByGuess => requests::rebooted_node_with_a_wrong_clock_dies_at_a_pop,

@@ -97,6 +97,22 @@ pub(super) async fn pipelines_of_all_nodes_share_their_locks_and_votes(
     try_join(crowd.run(&cluster, rng.random(), "hot", None), measure).await.map(drop)
 }
 
+/// With round trips of 20 ms, groups that take each other's locks do about 200 commands a second.
+pub(super) async fn crowd_forms_on_slow_links(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let cluster: SceneCluster = form(rng, traces).await?;
+    cluster.world().network.fix_delay(Duration::from_millis(10));
+    let crowd: Crowd = Crowd::default();
+    let measure = async {
+        sleep_ms(2 * WARM_UP_MS).await;
+        crowd.commands.set(0);
+        sleep_ms(1_000).await;
+        crowd.is_stopped.set(true);
+        let commands: u64 = crowd.commands.get();
+        demand(commands >= 3_000, || format!("a second has {commands} commands"))
+    };
+    try_join(crowd.run(&cluster, rng.random(), "hot", None), measure).await.map(drop)
+}
+
 /// The node that executes the pieces of the others dies when their votes are durable. In a second cluster it
 /// freezes at any moment, and goes on when they have taken their pieces back.
 pub(super) async fn node_fails_with_the_pieces_of_others(

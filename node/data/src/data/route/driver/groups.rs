@@ -44,6 +44,8 @@ const ORDERED_MAX: usize = 3;
 const DESERTED_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Factor of the patience after which a group counts as slow.
 const SLOW_PATIENCES: u32 = 2;
+/// Waits in vain after which a member leaves the crowd, which it probably keeps waiting.
+const CROWD_WAITS_MAX: u32 = 3;
 
 /// Work, and the receiver of its result.
 pub(super) struct Member {
@@ -58,6 +60,8 @@ pub(super) struct Member {
     pub(super) stalls: u32,
     /// Number of those that it has given up behind another transaction. They only lengthen its patience.
     pub(super) lost_turns: u32,
+    /// Number of the times that it has left a group which waited in vain.
+    waits: u32,
     /// Whether it takes so long that it must be the only member of its group.
     pub(super) is_long: bool,
     /// The partitions of the keys with which it has entered its queue, ascending.
@@ -82,6 +86,7 @@ impl Member {
             home: None,
             stalls: 0,
             lost_turns: 0,
+            waits: 0,
             partitions: Vec::new(),
             claims: Vec::new(),
             since: Instant::now(),
@@ -102,6 +107,14 @@ impl Member {
     /// Sends its result. The receiver is gone if the client has disconnected.
     pub(super) fn end(self, ended: Ended) {
         drop(self.reply.send(ended));
+    }
+
+    fn stays_in_crowd(&self, committer: &Committer) -> bool {
+        let hashes: Vec<u64> = self.keys().map(|key| xxh3_64(key)).collect();
+        self.waits < CROWD_WAITS_MAX
+            && self.work.is_plain()
+            && committer.contention.queues.lock().crowd.queue_of(&hashes).is_some()
+            && !DataBug::CrowdScattersOnSlowLinks.is_planted()
     }
 
     fn is_deserted(&self) -> bool {
@@ -408,7 +421,12 @@ impl Driver {
             if has_stalled && member.work.can_divide() {
                 member.end(Ok(None));
             } else {
-                self.enqueue(committer, Member { stalls: member.stalls + u32::from(has_stalled), ..member });
+                // On slow links a crowd often waits for work that began before it. If its members then ran
+                // apart, each would keep the others waiting, and no crowd would ever form.
+                let home: Option<Partition> =
+                    member.home.filter(|_| has_stalled || !member.stays_in_crowd(committer));
+                let stalls: u32 = member.stalls + u32::from(has_stalled);
+                self.enqueue(committer, Member { home, stalls, waits: member.waits + 1, ..member });
             }
         }
     }
