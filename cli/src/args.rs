@@ -214,7 +214,7 @@ pub(crate) enum AskingCommand {
         #[command(flatten)]
         watch: WatchOption,
     },
-    /// Print the keys with the largest values. Reads the length of every value: this takes a while.
+    /// Print the keys of one database with the largest values. Examines every key: this takes a while.
     #[command(after_help = examples!("bigkeys", "bigkeys -n 100 --json"))]
     Bigkeys(OutlierArgs),
     /// Set keys back to an earlier time, also after deletions and FLUSHALL. Prints a plan; --yes executes it.

@@ -28,8 +28,12 @@ pub const SECRET_BYTES_MIN: usize = 16;
 pub enum IdentityError {
     /// A file system call failed.
     #[error(
-        "cannot {action} {}: {source}; check that the directory exists and that this user may write to it",
-        path.display()
+        "cannot {action} {}: {source}; {}",
+        path.display(),
+        match *action {
+            "read" => "check that the file exists and that this user may read it",
+            _ => "check that the directory exists and that this user may write to it",
+        }
     )]
     Io {
         /// The attempted action, a verb.

@@ -53,7 +53,7 @@ impl Describe for OptionalListen {
     }
 
     fn allowed(&self) -> String {
-        "IP:PORT such as 10.0.0.1:11211, localhost:PORT, PORT alone for 127.0.0.1, or empty".into()
+        "IP:PORT of this machine, localhost:PORT, PORT alone for 127.0.0.1, or empty".into()
     }
 }
 
