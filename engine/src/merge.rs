@@ -177,11 +177,20 @@ fn write_hints(core: &Core, skipped: &[u64]) -> Result<u64, MergeError> {
     write_hints_now(core, skipped)
 }
 
-/// Writes missing hints like [`write_hints`], unless a merge runs, which does so at its end.
+/// Writes missing hints like [`write_hints`], or asks the running merge to. Until then each lookup reads
+/// their whole files.
 pub(crate) fn write_missing_hints(core: &Core) {
-    if let Some(_running) = core.merges.running.try_lock()
-        && let Err(error) = write_hints_now(core, &[])
-    {
+    if let Some(_running) = core.merges.running.try_lock() {
+        write_hints_for_lookups(core);
+    } else if core.files.all().iter().any(|file| file.lacks_hint()) {
+        core.merges.are_hints_wanted.store(true, Ordering::Release);
+    }
+}
+
+/// The caller holds [`Merges::running`](crate::merge_state::Merges::running).
+fn write_hints_for_lookups(core: &Core) {
+    core.merges.are_hints_wanted.store(false, Ordering::Release);
+    if let Err(error) = write_hints_now(core, &[]) {
         tracing::debug!(%error, "cannot write a hint file");
     }
 }

@@ -46,6 +46,8 @@ pub(crate) struct Merges {
     /// and no data file is removed.
     pub(crate) running: Mutex<()>,
     pub(crate) stop: AtomicBool,
+    /// Whether a lookup has found files without hints during a run.
+    pub(crate) are_hints_wanted: AtomicBool,
     /// Whether files are also due because tombstones wait for them.
     pub(crate) frees_tombstones: AtomicBool,
     /// Whether the owner needs the memory of the tombstones.
@@ -76,6 +78,7 @@ impl Merges {
             memory_short: AtomicBool::new(false),
             kept_states: KeptStatesSource::new(),
             stop: AtomicBool::new(false),
+            are_hints_wanted: AtomicBool::new(false),
             policy: Mutex::new(Policy::of(options)),
             closing: AtomicBool::new(false),
             space_low: AtomicBool::new(false),

@@ -17,15 +17,11 @@ use self::sources::{Place, Sources, retry};
 #[doc(hidden)]
 pub use self::spool::Spools;
 use crate::core::Core;
-use crate::data_file::open_to_read;
 use crate::error::ReadError;
-use crate::file_scan::{Bounds, Found};
+use crate::format::Era;
 use crate::format::hint::HintEntry;
 use crate::format::standing::Standing;
-use crate::format::{Era, Kind};
-use crate::hint_file::scanner_of;
 use crate::keydir::position_of;
-use crate::merge::write_missing_hints;
 use crate::names::FileNames;
 use crate::record::{Record, Version};
 use crate::slots::{Partition, partition_of};
@@ -258,8 +254,7 @@ impl ChangedWalk {
         records: usize,
     ) -> Result<Self, ReadError> {
         let pages = records.div_ceil(READINGS_PER_WALK * PAGE_KEYS_MAX).max(1);
-        complete_files(core, question.until_ms)?;
-        let sources = Sources::list(core, partition)?;
+        let sources = Sources::list_for_many(core, partition)?;
         let new =
             || Self { era: sources.era, window: Window { pages, ..Window::default() }, ..Self::default() };
         sources.fold(new, |Self { window, records, .. }, place, entry, standing| {
@@ -378,27 +373,4 @@ fn changed_key(
         return Ok(None);
     }
     Ok((then.is_some() || is_present).then_some(ChangedKey { key, then, is_present }))
-}
-
-/// Completes the active file if it has records up to this time, and writes missing hints, so that the lookups
-/// of all partitions need not read whole files. Without this a lookup is only slower.
-fn complete_files(core: &Core, until_ms: u64) -> Result<(), ReadError> {
-    let Some(active) = core.files.all().into_iter().find(|file| file.is_active()) else { return Ok(()) };
-    let handle = open_to_read(&**core.directory.file_system(), &active.path)?;
-    let mut scanner = scanner_of(&handle, &active.path, &active.header(), active.len());
-    let first_ms = match scanner.next(Bounds::Active)? {
-        Found::Record { record, .. } if record.header.kind == Kind::Batch => {
-            let members = record.members(active.salt).unwrap_or_default();
-            members.first().map_or(0, |(_, member)| member.header.written_ms)
-        }
-        Found::Record { record, .. } => record.header.written_ms,
-        Found::Bad { .. } | Found::End(_) => return Ok(()),
-    };
-    if first_ms <= until_ms {
-        match core.log.seal_active() {
-            Ok(_) => write_missing_hints(core),
-            Err(error) => tracing::debug!(%error, "cannot complete the active file before a lookup"),
-        }
-    }
-    Ok(())
 }

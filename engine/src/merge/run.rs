@@ -7,7 +7,7 @@ use super::dropped::Dropped;
 use super::output::Output;
 use super::replaced::ReplacedRecords;
 use super::select::reach_of_others;
-use super::space;
+use super::{space, write_hints_for_lookups};
 use crate::clock::now_ms;
 use crate::core::Core;
 use crate::data_file::{DataFile, FileSlot, Location, open_to_read};
@@ -151,16 +151,21 @@ impl<'a> Run<'a> {
         self.replaced.copy_needed(&mut self.merged)
     }
 
-    /// Waits for the budget, and updates the progress of the run.
+    /// Waits for the budget, updates the progress of the run, and writes the hints that lookups want.
     fn pace(&mut self, bytes: u64) -> Result<(), MergeError> {
         self.bytes_done += bytes;
         if let Some(status) = &mut *self.core.merges.status.lock() {
             status.bytes_done = self.bytes_done;
         }
         let (merges, bytes) = (&self.core.merges, bytes + std::mem::take(&mut self.bytes_unbooked));
+        let are_hints_wanted = || merges.are_hints_wanted.load(Ordering::Acquire);
         // While space is low nothing is booked: other users of the budget would have to wait for it later.
         if !merges.is_space_low() {
-            self.core.options.budget.wait(bytes, &|| merges.stopped() || merges.is_space_low());
+            let ends_wait = || merges.stopped() || merges.is_space_low() || are_hints_wanted();
+            self.core.options.budget.wait(bytes, &ends_wait);
+        }
+        if are_hints_wanted() {
+            write_hints_for_lookups(self.core);
         }
         if self.core.merges.stopped() { Err(MergeError::Stopped) } else { Ok(()) }
     }

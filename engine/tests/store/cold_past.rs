@@ -3,8 +3,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use caskade_engine::history::HistoryLimits;
+use caskade_engine::options::Budget;
 use caskade_engine::past::{ChangedKey, ChangedKeys, ChangedWalk, Spools};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, partition_of};
@@ -19,14 +21,18 @@ struct Harmed {
     store: Store,
     partitions: Vec<Partition>,
     spools: Arc<Spools>,
+    now_ms: Arc<AtomicU64>,
 }
 
 impl Harmed {
     /// After the time 2,000, keys in so many partitions were deleted, changed, written again as they were,
     /// or created.
     fn new(tags: u64) -> Self {
-        let disk = FaultyFileSystem::new();
-        let options = Options { background: false, max_file_size: 1 << 20, ..Options::new("/store") };
+        Self::with(tags, Options { max_file_size: 1 << 20, ..Options::new("/store") })
+    }
+
+    fn with(tags: u64, options: Options) -> Self {
+        let (disk, options) = (FaultyFileSystem::new(), Options { background: false, ..options });
         let store = Store::open_on(Arc::new(disk.clone()), options).unwrap().0;
         let now_ms = Arc::new(AtomicU64::new(1_000));
         let clock = Arc::clone(&now_ms);
@@ -56,7 +62,20 @@ impl Harmed {
             Vec::from_iter((0..tags).map(|tag| partition_of(format!("{{{tag}}}").as_bytes())));
         partitions.sort_unstable();
         partitions.dedup();
-        Self { disk, store, partitions, spools: Arc::default() }
+        Self { disk, store, partitions, spools: Arc::default(), now_ms }
+    }
+
+    /// Writes a value of 64 KiB that no walk asks for.
+    fn write_other(&self, number: u64) {
+        let (key, value) = (format!("other{number}").into(), Some(vec![1; 64 << 10].into()));
+        let record = Record { key, version: 3 * KEYS + number, expiry_ms: 0, user_flags: 0, value };
+        self.store.apply(vec![record]).unwrap();
+    }
+
+    fn calls_of_a_walk(&self) -> u64 {
+        let before = self.disk.calls();
+        self.walk(false, || ());
+        self.disk.calls() - before
     }
 
     /// Returns the changed keys, and calls `between` after each page.
@@ -131,4 +150,44 @@ fn unused_spool_gives_its_space_back() {
     assert!(harmed.disk.used_bytes() > before + KEYS * VALUE_BYTES as u64);
     (0..=60).for_each(|_| harmed.spools.age(false));
     assert_eq!(harmed.disk.used_bytes(), before);
+}
+
+#[test]
+fn what_is_written_during_a_walk_is_not_read_again_for_each_partition() {
+    let harmed = Harmed::with(100, Options::new("/store"));
+    harmed.now_ms.store(5_000, Ordering::Relaxed);
+    harmed.write_other(0);
+    let few = harmed.calls_of_a_walk();
+    (1..200).for_each(|number| harmed.write_other(number));
+    let many = harmed.calls_of_a_walk();
+    assert!(many < few + 100, "{many} calls after many writes, and {few} after one");
+}
+
+#[test]
+fn slow_merge_writes_the_hints_that_a_walk_needs() {
+    let budget = Budget::new(1);
+    let harmed =
+        Harmed::with(5, Options { budget: budget.clone(), max_file_size: 1 << 20, ..Options::new("/store") });
+    let count = |ending: &str| {
+        harmed.disk.files().iter().filter(|it| it.extension() == Some(ending.as_ref())).count()
+    };
+    std::thread::scope(|scope| {
+        let merging = scope.spawn(|| harmed.store.merge());
+        while budget.taken() == 0 {
+            std::thread::yield_now();
+        }
+        // These complete one file.
+        (0..20).for_each(|number| harmed.write_other(number));
+        let (before, began) = (count("hint"), Instant::now());
+        harmed.walk(false, || ());
+        while count("hint") == before && began.elapsed() < Duration::from_secs(60) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let (after, was_merging) = (count("hint"), !merging.is_finished());
+        budget.set_bytes_per_s(0);
+        budget.release_waiters();
+        assert!(merging.join().unwrap().unwrap().files > 0);
+        assert!(after > before && was_merging, "{before} hints, then {after}");
+        assert_eq!(count("hint") + 1, count("data"));
+    });
 }
