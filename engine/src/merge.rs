@@ -31,6 +31,7 @@
 //! All inputs are removed at once, because one may hold the tombstone of an older record in another.
 
 mod dropped;
+mod hints;
 mod output;
 mod replaced;
 mod run;
@@ -41,6 +42,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use self::hints::write_hints;
+pub(crate) use self::hints::write_missing_hints;
 use self::run::Run;
 pub(crate) use self::run::remove_files;
 use self::select::{Due, needing_no_hint, select};
@@ -50,7 +53,6 @@ pub(crate) use self::space::{fit_file_limit, look_at_space};
 use crate::core::Core;
 use crate::data_file::DataFile;
 use crate::error::MergeError;
-use crate::hint_file::{HintWritten, write_hint};
 use crate::task::{Merged, TaskKind, TaskState, TaskStatus};
 
 /// Merges the due files, as long as `merges` allows that, and writes the missing hints.
@@ -168,55 +170,6 @@ fn finish_status(core: &Core, result: &Result<Merged, MergeError>) {
         Err(error) if error.is_no_space() => tracing::warn!(%error, "no room for a merge; no data lost"),
         Err(error) => tracing::error!(%error, "a merge failed; no data was lost"),
     }
-}
-
-/// Writes the hints of complete data files that have none, except for the files with the ids `skipped`.
-/// Returns the number of hints written.
-fn write_hints(core: &Core, skipped: &[u64]) -> Result<u64, MergeError> {
-    let _running = core.merges.running.lock();
-    write_hints_now(core, skipped)
-}
-
-/// Writes missing hints like [`write_hints`], or asks the running merge to. Until then each lookup reads
-/// their whole files.
-pub(crate) fn write_missing_hints(core: &Core) {
-    if let Some(_running) = core.merges.running.try_lock() {
-        write_hints_for_lookups(core);
-    } else if core.files.all().iter().any(|file| file.lacks_hint()) {
-        core.merges.are_hints_wanted.store(true, Ordering::Release);
-    }
-}
-
-/// The caller holds [`Merges::running`](crate::merge_state::Merges::running).
-fn write_hints_for_lookups(core: &Core) {
-    core.merges.are_hints_wanted.store(false, Ordering::Release);
-    if let Err(error) = write_hints_now(core, &[]) {
-        tracing::debug!(%error, "cannot write a hint file");
-    }
-}
-
-fn write_hints_now(core: &Core, skipped: &[u64]) -> Result<u64, MergeError> {
-    let mut written = 0;
-    for file in core.files.all().into_iter().filter(|file| file.lacks_hint() && !skipped.contains(&file.id)) {
-        if !space::has_room_for_hints(core)? {
-            break;
-        }
-        let header = file.header();
-        let stop = || core.merges.stopped();
-        let paths = (&*file.path, &*core.directory.hint_path(file.id));
-        match write_hint(&core.directory, paths, &header, file.len(), &stop) {
-            Ok(HintWritten::Done) => {
-                file.set_has_hint();
-                written += 1;
-            }
-            Ok(HintWritten::DataDamaged { offset, reason }) => file.found_damaged(offset, &reason),
-            Ok(HintWritten::Stopped) => break,
-            // A hint only makes the next start quicker: the remaining room is for merges.
-            Err(error) if error.is_no_space() => break,
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(written)
 }
 
 /// Merges these files. After an attempt that finds no room, later ones copy less, until one succeeds.

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::dropped::Dropped;
+use super::hints::write_hints_for_lookups;
 use super::output::Output;
 use super::replaced::ReplacedRecords;
 use super::select::reach_of_others;
-use super::{space, write_hints_for_lookups};
+use super::space;
 use crate::clock::now_ms;
 use crate::core::Core;
 use crate::data_file::{DataFile, FileSlot, Location, open_to_read};
