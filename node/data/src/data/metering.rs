@@ -1,5 +1,5 @@
 //! The memory of one execution at a primary. A primary never waits for it: see
-//! [`entry_node_can_wait`](crate::partition::entry_node_can_wait).
+//! [`entry_node_can_wait`].
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
