@@ -200,7 +200,8 @@ mod tests {
         let store = Store::open_on(Arc::new(disk.clone()), options).unwrap().0;
         let partition = partition_of(b"{a}");
         let record = |version: u64| {
-            let (key, value) = (format!("{{a}}{version}").into(), Some(vec![0; 9_000].into()));
+            let key = format!("{{a}}{version}").into();
+            let value = Some(vec![0; 9_000].into());
             Record { key, version, expiry_ms: 0, user_flags: version % 2, value }
         };
         store.apply((1..=200).map(record).collect()).unwrap();

@@ -329,7 +329,8 @@ pub(crate) fn changed_keys(
     question: &ChangedKeys,
     walk: &mut ChangedWalk,
 ) -> Result<ChangedPage, ReadError> {
-    let (expected, spools) = (std::mem::take(&mut walk.expected), Arc::clone(&walk.spools));
+    let expected = std::mem::take(&mut walk.expected);
+    let spools = Arc::clone(&walk.spools);
     retry(|| {
         // Taken, so that an attempt that fails leaves no list: its files may be gone.
         let mut listed = std::mem::take(walk);

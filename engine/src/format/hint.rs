@@ -284,7 +284,8 @@ mod tests {
             let expires = expires && bound.is_none();
             let written_ms = if timed { written_ms } else { 0 };
             let expiry_ms = expiry_ms.filter(|_| expires).unwrap_or(0);
-            let (key, user_flags) = (&key[..], flags.unwrap_or(0));
+            let key = &key[..];
+            let user_flags = flags.unwrap_or(0);
             let entry = HintEntry {
                 version, era, offset, len, bound, expires, expiry_ms, written_ms, user_flags, key,
             };

@@ -86,7 +86,8 @@ impl LoadedPart {
         if read_in_passing(&**file, &mut bytes, part.bytes.start).is_err() {
             bytes.clear();
         }
-        let (mut index, mut at) = (Vec::new(), 0);
+        let mut index = Vec::new();
+        let mut at = 0;
         while let Some(record) = parse(&bytes[at..]) {
             index.push(((position_of(record.key), record.header.version), at as u32));
             at += size_of::<Salt>() + record.header.record_len() as usize;

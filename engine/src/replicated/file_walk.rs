@@ -62,7 +62,8 @@ impl<T: Copy> FileWalk<T> {
         if self.done == 0 {
             self.wanted.sort_unstable_by_key(|(entry, _)| place_of(entry));
         }
-        let (left, files) = (&self.wanted[self.done..], &store.0.files);
+        let left = &self.wanted[self.done..];
+        let files = &store.0.files;
         let file = left.first()?.0.location().file;
         let of_file = left.iter().map(|(entry, _)| *entry).take_while(|it| it.location().file == file);
         let entries = Vec::from_iter(of_file.take(STEP_RECORDS_MAX));

@@ -32,7 +32,8 @@ impl Harmed {
     }
 
     fn with(tags: u64, options: Options) -> Self {
-        let (disk, options) = (FaultyFileSystem::new(), Options { background: false, ..options });
+        let disk = FaultyFileSystem::new();
+        let options = Options { background: false, ..options };
         let store = Store::open_on(Arc::new(disk.clone()), options).unwrap().0;
         let now_ms = Arc::new(AtomicU64::new(1_000));
         let clock = Arc::clone(&now_ms);

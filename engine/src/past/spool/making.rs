@@ -71,7 +71,8 @@ impl Making {
         (first, question): (Partition, &ChangedKeys),
         expected: &[Partition],
     ) -> Self {
-        let (memory, begin) = (bytes_ahead(core), (first, question.from));
+        let memory = bytes_ahead(core);
+        let begin = (first, question.from);
         let keys: u64 = expected.iter().map(|it| core.keydir.stats(*it).live_keys).sum();
         let room = core.space().map_or(0, |space| space.free_bytes / FREE_PER_BYTE);
         let spool = Spool {
@@ -193,7 +194,8 @@ impl Making {
         }
         let buffer_bytes = (self.memory / 2) as usize / self.buffers.len();
         for wanted in stretch {
-            let (part, at) = (wanted.part as usize, (wanted.extent().start - start) as usize);
+            let part = wanted.part as usize;
+            let at = (wanted.extent().start - start) as usize;
             self.buffers[part].extend_from_slice(&salt.0.to_le_bytes());
             self.buffers[part].extend_from_slice(&bytes[at..at + wanted.len as usize]);
             if self.buffers[part].len() >= buffer_bytes.max(WRITE_BYTES_MIN as usize) {
