@@ -8,6 +8,7 @@ mod commands;
 mod encoder;
 pub mod follow;
 mod json;
+mod records;
 mod sink;
 mod workplace;
 
@@ -32,6 +33,7 @@ use tokio::sync::oneshot;
 
 use self::encoder::{Encoder, Survey, torso};
 pub(crate) use self::json::line;
+use self::records::Order;
 use self::sink::Sink;
 use self::workplace::{Job, Workplace};
 use crate::args::{ExportArgs, Form};
@@ -46,8 +48,6 @@ use crate::output::{Output, bar, count};
 use crate::read_only;
 use crate::store::store_in;
 
-/// Bytes of records that are read together from a store.
-const PAGE_BYTES: u64 = 4 << 20;
 /// Maximum number of copies of a cluster whose databases are swapped meanwhile.
 const COPIES_MAX: u32 = 10;
 
@@ -82,20 +82,15 @@ impl Keys {
         what: &'static str,
         mut take: impl FnMut(Database, &Record) -> anyhow::Result<()>,
     ) -> anyhow::Result<bool> {
-        let (bar, mut is_whole) = (bar(what, all_partitions().len() as u64), true);
-        for partition in all_partitions() {
-            let mut after = Some(0);
-            while let Some(from) = after {
-                let (page, unreadable) = self.store.readable_changes(partition, from, PAGE_BYTES);
-                is_whole &= unreadable == 0;
-                ensure!(is_whole || self.is_rescue, "the copy of the keys on this machine is damaged");
-                after = page.more.then_some(page.up_to);
-                for record in page.records.iter().filter(|record| record.is_present(self.time_ms)) {
-                    self.database_of(&record.key).map_or(Ok(()), |database| take(database, record))?;
-                }
-            }
-            bar.inc(1);
-        }
+        let bar = bar(what, all_partitions().len() as u64);
+        let mut is_whole = true;
+        let order = if self.is_rescue { Order::Files } else { Order::Partitions };
+        records::each(&self.store, order, &bar, |record| {
+            is_whole &= record.is_some();
+            ensure!(is_whole || self.is_rescue, "the copy of the keys on this machine is damaged");
+            let Some(record) = record.filter(|record| record.is_present(self.time_ms)) else { return Ok(()) };
+            self.database_of(&record.key).map_or(Ok(()), |database| take(database, record))
+        })?;
         bar.finish_and_clear();
         Ok(is_whole)
     }
