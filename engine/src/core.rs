@@ -77,7 +77,8 @@ impl Core {
     ) -> Option<Result<Option<Record>, ReadError>> {
         let found = self.keydir.entries_in(partition_of(key), space_of(key), position_of(key));
         if found.as_slice().iter().map(Entry::location).any(|at| !admits(at.len) || self.files.is_cold(at)) {
-            return None;
+            let record = self.names.undone_record(found.as_slice(), key);
+            return record.filter(|it| admits(it.stored_bytes() as u32)).map(|it| Ok(Some(it)));
         }
         let stored = self.find_among(found.as_slice(), key).or_else(|_| self.find(key));
         Some(stored.map(|stored| stored.map(Stored::into_record)))

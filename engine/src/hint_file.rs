@@ -12,10 +12,12 @@ use crate::data_file::open_to_read;
 use crate::directory::Directory;
 use crate::error::IoError;
 use crate::file_scan::{Bounds, End, Found, Scanner};
+use crate::file_system::passing::read_ahead;
 use crate::file_system::{FileHandle, FileSystem};
 use crate::format::hint::{HINT_HEADER_LEN, HintEntry, HintHeader, SectionHead};
 use crate::format::{Bad, FILE_HEADER_LEN, FileHeader, Kind, Parsed, RECORD_HEADER_LEN, bound_of};
 use crate::slots::{PARTITIONS, Partition, partition_of};
+use crate::stretches::BYTES_PER_COST;
 
 /// Bytes of one section that are buffered before they are written.
 const SECTION_BUFFER_BYTES: usize = 4 << 10;
@@ -344,6 +346,10 @@ impl HintSource {
         let mut bytes = vec![0; len];
         if len > 0 {
             let file = open_to_read(file_system, path)?;
+            // The next partitions follow, and a short request costs as much as one of this length.
+            if (len as u64) < BYTES_PER_COST {
+                read_ahead(&*file, start / BYTES_PER_COST * BYTES_PER_COST, BYTES_PER_COST);
+            }
             file.read_exact_at(&mut bytes, start).map_err(|e| IoError::new("read", path, e))?;
         }
         let mut rest = &bytes[..];

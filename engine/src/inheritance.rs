@@ -10,11 +10,15 @@
 //! partition has.
 
 mod compare;
+mod missing;
 mod offer;
 
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::compare::{Comparison, Strays};
+#[doc(hidden)]
+pub use self::missing::{Missing, MissingStep};
+pub(crate) use self::offer::former_places;
 pub use self::offer::{Offered, Start};
 use crate::error::{AppendError, ReadError};
 use crate::format::standing::Standing;
@@ -38,6 +42,11 @@ impl Rank {
 
     fn of(key: &[u8], version: Version) -> Self {
         Self { key: xxh3_128(key), age: !version }
+    }
+
+    /// Returns a number that rises with the rank, unless two keys share half of their hashes.
+    pub(crate) fn order(self) -> u128 {
+        self.key >> u64::BITS << u64::BITS | u128::from(self.age)
     }
 
     fn next(self) -> Option<Self> {
@@ -102,7 +111,7 @@ impl Store {
     /// # Errors
     /// The record is damaged, or a merge has removed its file: then list the offer again.
     pub fn read_offered(&self, offered: &Offered, index: usize) -> Result<Option<FormerRecord>, ReadError> {
-        offered.read(&self.0, index)
+        offered.records.get(index).map_or(Ok(None), |listed| listed.read(&self.0, None))
     }
 
     /// Compares another copy's offer with this store's history. `is_complete`: this store has every change of

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 pub(crate) use self::filling::Filling;
 pub(crate) use self::part::Sources;
 use crate::data_file::{FileSlot, Stored};
+use crate::record::Record;
 use crate::table::Entry;
 
 /// Upper bound of the bytes of the keys in a window, for each record that it was planned for.
@@ -82,13 +83,34 @@ struct Window {
     has_flags: bool,
 }
 
+/// The cold records that the commands for one page of an undo are about to replace.
+#[derive(Debug, Default)]
+pub(crate) struct Undone {
+    /// The keys that it deletes.
+    names: Window,
+    /// The keys that it reads first, by position.
+    records: BTreeMap<u64, (Entry, Record)>,
+}
+
+impl Undone {
+    pub(crate) fn add_name(&mut self, entry: Entry, key: &[u8], expiry_ms: u64) {
+        self.names.files.entry(entry.location().file).or_default().add(entry, key, expiry_ms, 0);
+    }
+
+    /// Adds a record, if it is the one that the entry means.
+    pub(crate) fn add_record(&mut self, entry: Entry, record: Option<Record>) {
+        let record = record.filter(|record| record.version == entry.version());
+        self.records.extend(record.map(|record| (entry.position, (entry, record))));
+    }
+}
+
 /// The windows in memory.
 #[derive(Debug, Default)]
 struct Kept {
     /// The newest last.
     planned: VecDeque<Window>,
-    /// The keys that the last pages of an undo let it delete. They push no planned window out.
-    undone: VecDeque<Window>,
+    /// Of the last pages of an undo. They push no planned window out.
+    undone: VecDeque<Undone>,
     /// Rounds of the engine's thread since the last use of any.
     idle_rounds: u32,
 }
@@ -123,7 +145,7 @@ impl Names {
         let Kept { planned, undone, idle_rounds } = &mut *self.windows.lock();
         let mut known = Vec::new();
         cold.retain(|entry| {
-            let all = planned.iter().rev().chain(undone.iter());
+            let all = planned.iter().rev().chain(undone.iter().map(|it| &it.names));
             let mut usable = all.filter(|window| window.has_flags || !needs_flags);
             let found = usable.find_map(|window| window.files.get(&entry.location().file)?.get(entry));
             found.map(|stored| known.push((*entry, stored))).is_none()
@@ -153,16 +175,27 @@ impl Names {
         *idle_rounds = 0;
     }
 
-    /// Keeps the names of keys that an undo is about to delete.
-    pub(crate) fn keep_for_deletion(&self, files: BTreeMap<FileSlot, FileNames>) {
-        if files.is_empty() {
+    /// Returns the record of a key with one of these entries, if an undo has read it ahead.
+    #[cold]
+    pub(crate) fn undone_record(&self, entries: &[Entry], key: &[u8]) -> Option<Record> {
+        self.has_windows().then_some(())?;
+        let position = entries.first()?.position;
+        let Kept { undone, idle_rounds, .. } = &mut *self.windows.lock();
+        let mut kept = undone.iter().filter_map(|page| page.records.get(&position));
+        let (_, record) = kept.find(|(entry, record)| entries.contains(entry) && record.key == key)?;
+        *idle_rounds = 0;
+        Some(record.clone())
+    }
+
+    pub(crate) fn keep_undone(&self, mut page: Undone) {
+        if page.names.files.is_empty() && page.records.is_empty() {
             return;
         }
-        let files = files.into_iter().map(|(file, names)| (file, names.complete())).collect();
+        page.names.files.values_mut().for_each(|names| *names = std::mem::take(names).complete());
         let Kept { undone, idle_rounds, .. } = &mut *self.windows.lock();
         undone.drain(..(undone.len() + 1).saturating_sub(UNDONE_PAGES_MAX));
         self.has_windows.store(true, Ordering::Relaxed);
-        undone.push_back(Window { files, has_flags: false });
+        undone.push_back(page);
         *idle_rounds = 0;
     }
 

@@ -5,7 +5,7 @@
 
 mod near;
 pub(crate) mod sources;
-mod spool;
+pub(crate) mod spool;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,17 @@ pub(crate) use self::near::read_near;
 use self::sources::{Place, Sources, retry};
 #[doc(hidden)]
 pub use self::spool::Spools;
+use self::spool::{Purpose, Walker};
 use crate::core::Core;
 use crate::error::ReadError;
 use crate::format::Era;
 use crate::format::hint::HintEntry;
 use crate::format::standing::Standing;
 use crate::keydir::position_of;
-use crate::names::FileNames;
+use crate::names::Undone;
 use crate::record::{Record, Version};
 use crate::slots::{Partition, partition_of};
+use crate::spaces::{Space, space_of};
 
 /// Limit of the versions that are listed of one key: the newest.
 pub const VERSIONS_MAX: usize = 1000;
@@ -162,6 +164,19 @@ impl Seen {
     fn former_value(&self) -> Option<(Version, &Place)> {
         self.then.as_ref().filter(|(_, is_absent, _)| !is_absent).map(|(version, _, place)| (*version, place))
     }
+
+    /// Returns that value, unless it had expired by then.
+    fn read_former(
+        &self,
+        core: &Core,
+        spooled: impl Fn(Version) -> Option<Record>,
+        after_ms: u64,
+    ) -> Result<Option<Record>, ReadError> {
+        let read =
+            |(version, place): (Version, &Place)| spooled(version).map_or_else(|| place.read(core), Ok);
+        // An expired record stays in place until its tombstone is ordered.
+        Ok(self.former_value().map(read).transpose()?.filter(|it| it.is_present(after_ms)))
+    }
 }
 
 /// The keys of the next pages by position: the first ones, within the limits.
@@ -210,6 +225,8 @@ pub struct ChangedWalk {
     window: Window,
     /// Number of the partition's records at the last reading.
     records: usize,
+    /// Whether pages are among them.
+    has_pages: bool,
     later: Vec<Bytes>,
     /// See [`Self::expect`].
     spools: Arc<Spools>,
@@ -235,13 +252,13 @@ impl ChangedWalk {
         (self.expected, self.spools) = (partitions, Arc::clone(spools));
     }
 
-    /// Returns the records that the listed keys need, with their positions.
-    fn wanted(&self) -> impl Iterator<Item = (u64, &Place)> {
+    /// Returns the records that the listed keys need, each with its position and whether it is a former one.
+    fn wanted(&self) -> impl Iterator<Item = (u64, &Place, bool)> + Clone {
         let changed = self.window.keys.iter().filter(|(_, seen)| seen.has_changed());
         changed.flat_map(|((position, _), seen)| {
             let then = seen.former_value().map(|(_, place)| place);
-            let now = then.and(seen.now.as_ref()).map(|(place, _)| place);
-            then.into_iter().chain(now).map(|place| (*position, place))
+            let now = then.and(seen.now.as_ref()).map(|(place, _)| (*position, place, false));
+            then.map(|place| (*position, place, true)).into_iter().chain(now)
         })
     }
 
@@ -257,8 +274,9 @@ impl ChangedWalk {
         let sources = Sources::list_for_many(core, partition)?;
         let new =
             || Self { era: sources.era, window: Window { pages, ..Window::default() }, ..Self::default() };
-        sources.fold(new, |Self { window, records, .. }, place, entry, standing| {
+        sources.fold(new, |Self { window, records, has_pages, .. }, place, entry, standing| {
             *records += 1;
+            *has_pages = *has_pages || space_of(entry.key) == Space::Pages;
             let position = position_of(entry.key);
             let is_here = position >= question.from && window.end.is_none_or(|end| position < end);
             if is_here
@@ -274,20 +292,19 @@ impl ChangedWalk {
     fn page(
         &mut self,
         core: &Core,
-        partition: Partition,
+        walker: &Walker<'_>,
         question: &ChangedKeys,
     ) -> Result<ChangedPage, ReadError> {
+        let partition = walker.partition;
         let mut page = ChangedPage { keys: Vec::new(), next: self.window.end };
         let (mut bytes, mut examined, mut last) = (0, 0, question.from);
-        let spooled_end = self.spools.end(partition, question);
-        let spooled = |key: &[u8], version| self.spools.get((partition, self.era), key, version);
-        let after_ms = question.after_ms;
-        let mut created = BTreeMap::<_, FileNames>::new();
+        let spooled_end = self.spools.end(walker);
+        let mut undone = Undone::default();
         self.later.clear();
         while let Some(first) = self.window.keys.first_entry() {
             let position = first.key().0;
             let is_full = bytes >= PAGE_BYTES || examined >= PAGE_KEYS_MAX;
-            if (is_full || spooled_end.is_some_and(|end| position >= end)) && position > last {
+            if (is_full || spooled_end.is_some_and(|end| u128::from(position) >= end)) && position > last {
                 page.next = Some(position);
                 break;
             }
@@ -304,19 +321,42 @@ impl ChangedWalk {
             if is_newer || seen.is_later && present.is_none() {
                 bytes += key.1.len() as u64;
                 self.later.push(key.1);
-            } else if let Some(changed) = changed_key((core, spooled), key.1, &seen, is_present, after_ms)? {
-                if let (None, Some(entry), Some((_, expiry_ms))) = (&changed.then, present, &seen.now)
-                    && is_present
-                    && core.files.is_cold(entry.location())
-                {
-                    let names = created.entry(entry.location().file).or_default();
-                    names.add(*entry, &changed.key, *expiry_ms, 0);
-                }
-                bytes += changed.then.as_ref().map_or(0, Record::stored_bytes) + changed.key.len() as u64;
-                page.keys.push(changed);
+                continue;
             }
+            let key = key.1;
+            let spooled = |version| {
+                let order = (&walker.purpose, position.into());
+                let found = self.spools.get((partition, self.era), order, (position, version));
+                found.filter(|it| it.key == key && it.value.is_some())
+            };
+            let then = seen.read_former(core, spooled, question.after_ms)?;
+            let now = match (&then, is_present) {
+                (None, false) => continue,
+                (Some(_), true) => spooled(seen.newest).map_or_else(|| core.read(&key), |it| Ok(Some(it)))?,
+                _ => None,
+            };
+            if then.as_ref().zip(now.as_ref()).is_some_and(|(then, now)| has_same_content(then, now)) {
+                continue;
+            }
+            if let Some(entry) = present.filter(|entry| core.files.is_cold(entry.location())) {
+                match (&then, &seen.now) {
+                    (None, Some((_, expiry_ms))) => undone.add_name(*entry, &key, *expiry_ms),
+                    // A collection with pages is set back by commands that read its key.
+                    (Some(then), _) if self.spools.has_pages(then) => {
+                        let version = seen.newest;
+                        let deletion =
+                            Record { key: key.clone(), version, expiry_ms: 0, user_flags: 0, value: None };
+                        let now = if is_present { now } else { Some(deletion) };
+                        bytes += now.as_ref().map_or(0, Record::stored_bytes);
+                        undone.add_record(*entry, now);
+                    }
+                    _ => {}
+                }
+            }
+            bytes += then.as_ref().map_or(0, Record::stored_bytes) + key.len() as u64;
+            page.keys.push(ChangedKey { key, then, is_present });
         }
-        core.names.keep_for_deletion(created);
+        core.names.keep_undone(undone);
         self.next = page.next.map(|from| (partition, ChangedKeys { from, ..question.clone() }));
         Ok(page)
     }
@@ -329,7 +369,11 @@ pub(crate) fn changed_keys(
     question: &ChangedKeys,
     walk: &mut ChangedWalk,
 ) -> Result<ChangedPage, ReadError> {
-    let expected = std::mem::take(&mut walk.expected);
+    let mut expected = std::mem::take(&mut walk.expected);
+    // An undo has passed the lower ones.
+    expected.retain(|other| *other >= partition);
+    let purpose = Purpose::Undo(question.clone());
+    let walker = Walker { purpose, partition, order: question.from.into(), expected: &expected };
     let spools = Arc::clone(&walk.spools);
     retry(|| {
         // Taken, so that an attempt that fails leaves no list: its files may be gone.
@@ -341,8 +385,9 @@ pub(crate) fn changed_keys(
             listed = ChangedWalk::list(core, partition, question, listed.records)?;
         }
         listed.spools = Arc::clone(&spools);
-        let page = if spools.prepare(core, (&listed, &expected), (partition, question)) {
-            listed.page(core, partition, question)?
+        let pays = || spool::pays(core, listed.wanted().map(|(_, place, _)| place), listed.records);
+        let page = if spools.prepare(core, &walker, u64::MAX, pays).is_none() || spools.covers(&walker) {
+            listed.page(core, &walker, question)?
         } else {
             (listed.next, listed.later) = (Some((partition, question.clone())), Vec::new());
             ChangedPage { keys: Vec::new(), next: Some(question.from) }
@@ -352,26 +397,6 @@ pub(crate) fn changed_keys(
     })
 }
 
-/// Compares the present record of a key with the one that it had; `None` if only their versions differ.
-fn changed_key(
-    (core, spooled): (&Core, impl Fn(&[u8], Version) -> Option<Record>),
-    key: Bytes,
-    seen: &Seen,
-    is_present: bool,
-    after_ms: u64,
-) -> Result<Option<ChangedKey>, ReadError> {
-    let spooled = |version| spooled(&key, version);
-    let then =
-        seen.former_value().map(|(version, place)| spooled(version).map_or_else(|| place.read(core), Ok));
-    let then = then.transpose()?;
-    // An expired record stays in place until its tombstone is ordered.
-    let then = then.filter(|record| record.expiry_ms == 0 || record.expiry_ms > after_ms);
-    if let Some(then) = &then
-        && is_present
-        && let Some(now) = spooled(seen.newest).map_or_else(|| core.read(&key), |now| Ok(Some(now)))?
-        && (&now.value, now.expiry_ms, now.user_flags) == (&then.value, then.expiry_ms, then.user_flags)
-    {
-        return Ok(None);
-    }
-    Ok((then.is_some() || is_present).then_some(ChangedKey { key, then, is_present }))
+fn has_same_content(one: &Record, other: &Record) -> bool {
+    (&one.value, one.expiry_ms, one.user_flags) == (&other.value, other.expiry_ms, other.user_flags)
 }

@@ -543,7 +543,20 @@ impl Store {
         bytes_min: usize,
         accepts: impl Fn(usize, &[u8]) -> bool,
     ) -> Result<Vec<Option<Bytes>>, ReadError> {
-        past::read_near((&self.0, |key: &[u8]| self.read(key)), keys, version, bytes_min, accepts)
+        self.read_near_in(&past::Spools::default(), keys, version, bytes_min, accepts)
+    }
+
+    /// Does the same, and first tries the pages that were sorted ahead for an undo.
+    #[doc(hidden)]
+    pub fn read_near_in(
+        &self,
+        spools: &past::Spools,
+        keys: (Partition, &[Bytes]),
+        version: Version,
+        bytes_min: usize,
+        accepts: impl Fn(usize, &[u8]) -> bool,
+    ) -> Result<Vec<Option<Bytes>>, ReadError> {
+        past::read_near((&self.0, spools), keys, version, bytes_min, accepts)
     }
 
     /// Returns keys of a partition whose value, expiry or flags have changed since an earlier time, with the

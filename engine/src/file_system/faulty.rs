@@ -54,6 +54,8 @@ struct State {
 struct ReadWatcher {
     /// The files at its begin.
     lengths: BTreeMap<NodeId, u64>,
+    /// The pages of hints and the first pages of files that were read since. A real cache would keep them.
+    pages: Mutex<BTreeSet<(NodeId, u64)>>,
     show: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -126,7 +128,8 @@ impl FaultyFileSystem {
             Some((node, bytes.iter().rposition(|byte| *byte != 0)? as u64))
         };
         let lengths = state.tree.files().iter().filter_map(length).collect();
-        state.read_watcher = Some(Arc::new(ReadWatcher { lengths, show: Box::new(show) }));
+        state.read_watcher =
+            Some(Arc::new(ReadWatcher { lengths, pages: Mutex::default(), show: Box::new(show) }));
     }
 
     /// Starts to record an image before each call that changes something, for [`FaultyFileSystem::moments`].

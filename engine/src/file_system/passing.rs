@@ -28,6 +28,14 @@ pub(crate) fn is_cold(handle: &dyn FileHandle, offset: u64, len: usize) -> bool 
     handle.as_file().map_or_else(|| !handle.is_cached(offset, len), is_missing)
 }
 
+/// Starts to read these bytes into the page cache.
+pub(crate) fn read_ahead(handle: &dyn FileHandle, offset: u64, len: u64) {
+    match handle.as_file() {
+        Some(file) => platform::read_ahead(file, offset, len),
+        None => handle.load(offset, len as usize),
+    }
+}
+
 /// Drops the pages of these bytes from the page cache, except for dirty and mapped ones.
 pub(crate) fn evict(handle: &dyn FileHandle, bytes: Range<u64>) {
     if let Some(file) = handle.as_file() {

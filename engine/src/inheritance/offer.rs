@@ -3,9 +3,15 @@
 use super::{Extent, FormerRecord, Offer, Rank};
 use crate::core::Core;
 use crate::error::ReadError;
+use crate::format::Era;
 use crate::format::standing::Standing;
+use crate::keydir::position_of;
 use crate::past::sources::{Place, Sources, retry};
+use crate::record::{Record, Version};
 use crate::slots::Partition;
+
+/// Versions that are listed at once for a spool.
+const SPOOLED_PER_LISTING: usize = 128 << 10;
 
 /// Begin of an offer; the default is that of the first one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,6 +21,13 @@ pub struct Start {
     ended_ms: Option<u64>,
 }
 
+impl Start {
+    /// Returns the begin of the key that has a version in this order.
+    pub(crate) fn at(order: u128) -> Self {
+        Self { first: Rank { key: order >> u64::BITS << u64::BITS, age: 0 }, ended_ms: None }
+    }
+}
+
 /// An offer, with the places of its records.
 #[derive(Debug)]
 pub struct Offered {
@@ -22,26 +35,69 @@ pub struct Offered {
     pub offer: Offer,
     /// Begin of the next offer; `None`: this is the last one.
     pub next: Option<Start>,
-    /// For each version of the offer: its place, and the time at which it was replaced.
-    records: Vec<(Place, Option<u64>)>,
+    /// One for each version of the offer.
+    pub(super) records: Vec<Listed>,
+    pub(super) era: Era,
 }
 
-impl Offered {
-    pub(super) fn read(&self, core: &Core, index: usize) -> Result<Option<FormerRecord>, ReadError> {
-        let Some(((place, ended_ms), &(_, written_ms))) =
-            self.records.get(index).zip(self.offer.versions.get(index))
-        else {
-            return Ok(None);
-        };
-        let record = place.read(core)?;
-        let ended_ms = ended_ms.or(record.value.is_none().then_some(0));
-        Ok(ended_ms.map(|ended_ms| FormerRecord { record, written_ms, ended_ms }))
+/// An offered version.
+#[derive(Debug)]
+pub(super) struct Listed {
+    pub(super) rank: Rank,
+    pub(super) position: u64,
+    pub(super) place: Place,
+    pub(super) written_ms: u64,
+    /// Time at which it was replaced; 0 for a tombstone that was not. `None`: it is a present value.
+    pub(super) ended_ms: Option<u64>,
+}
+
+impl Listed {
+    /// Returns whether an heir may lack it that has all writes before this time.
+    pub(super) fn is_former_from(&self, time_ms: u64) -> bool {
+        self.ended_ms.is_some() && self.written_ms >= time_ms
     }
+
+    /// Returns it as a former record. `spooled`: a copy of its record, or of another one.
+    pub(super) fn read(
+        &self,
+        core: &Core,
+        spooled: Option<Record>,
+    ) -> Result<Option<FormerRecord>, ReadError> {
+        let Self { written_ms, ended_ms: Some(ended_ms), .. } = *self else { return Ok(None) };
+        let spooled = spooled.filter(|record| Rank::of(&record.key, record.version) == self.rank);
+        let record = spooled.map_or_else(|| self.place.read(core), Ok)?;
+        Ok(Some(FormerRecord { record, written_ms, ended_ms }))
+    }
+}
+
+/// The places of the next former records of a partition.
+pub(crate) struct FormerPlaces {
+    /// Sorted by their orders.
+    pub(crate) places: Vec<(u128, Place)>,
+    pub(crate) next: Option<Start>,
+    pub(crate) era: Era,
+}
+
+/// Lists the records that the offers of an extent will have, and that were written from a time on.
+pub(crate) fn former_places(
+    core: &Core,
+    partition: Partition,
+    (since_ms, written_from_ms): (u64, u64),
+    start: Start,
+) -> Result<FormerPlaces, ReadError> {
+    let extent = Extent { since_ms, up_to: Version::MAX };
+    let Offered { next, records, era, .. } = list(core, partition, extent, start, SPOOLED_PER_LISTING)?;
+    let former = records.into_iter().filter(|it| it.is_former_from(written_from_ms));
+    let mut places = Vec::from_iter(former.map(|it| (it.rank.order(), it.place)));
+    places.sort_unstable_by_key(|(order, _)| *order);
+    Ok(FormerPlaces { places, next, era })
 }
 
 struct Found {
     rank: Rank,
+    position: u64,
     written_ms: u64,
+    is_tombstone: bool,
     /// `None`: this is the end of an inherited value.
     place: Option<Place>,
 }
@@ -52,6 +108,7 @@ struct Window {
     /// Rank up to which no record is left out.
     last: Rank,
     count_max: usize,
+    era: Era,
 }
 
 impl Window {
@@ -82,13 +139,15 @@ pub(super) fn list(
 ) -> Result<Offered, ReadError> {
     let mut window = retry(|| {
         let sources = Sources::list_for_many(core, partition)?;
-        let new = || Window { found: Vec::new(), last: Rank::LAST, count_max };
+        let new = || Window { found: Vec::new(), last: Rank::LAST, count_max, era: sources.era };
         sources.fold(new, |window, place, entry, standing| {
             let rank = Rank::of(entry.key, entry.version);
             let is_pending = entry.version > extent.up_to && sources.is_unpublished(entry, standing);
             if rank >= start.first && standing != Standing::Void && !is_pending {
                 let place = (standing != Standing::End).then_some(place);
-                window.note(Found { rank, written_ms: entry.written_ms, place });
+                let position = position_of(entry.key);
+                let is_tombstone = entry.bound.is_some();
+                window.note(Found { rank, position, written_ms: entry.written_ms, is_tombstone, place });
             }
         })
     })?;
@@ -103,14 +162,15 @@ fn select(window: &Window, extent: Extent, start: Start) -> Offered {
     let mut offered = Vec::new();
     for copies in window.found.chunk_by(|one, other| one.rank == other.rank) {
         let record = copies.iter().find_map(|found| Some((found, found.place.clone()?)));
-        let Some((&Found { rank, written_ms, .. }, place)) = record else { continue };
+        let Some((&Found { rank, position, written_ms, is_tombstone, .. }, place)) = record else { continue };
         if rank.key != key {
             (key, ended_ms) = (rank.key, None);
         }
         let ends = copies.iter().filter(|found| found.place.is_none()).map(|found| found.written_ms);
         ended_ms = ends.chain(ended_ms).min();
         if !rank.age <= extent.up_to && !is_over(ended_ms) {
-            offered.push(((!rank.age, written_ms), (place, ended_ms)));
+            let ended_ms = ended_ms.or(is_tombstone.then_some(0));
+            offered.push(((!rank.age, written_ms), Listed { rank, position, place, written_ms, ended_ms }));
         }
         ended_ms = Some(ended_ms.map_or(written_ms, |ended_ms| ended_ms.min(written_ms)));
     }
@@ -120,5 +180,5 @@ fn select(window: &Window, extent: Extent, start: Start) -> Offered {
     let ends_key = key == window.last.key && is_over(ended_ms);
     let last = if ends_key { Rank { key, age: u64::MAX } } else { window.last };
     let next = last.next().map(|first| Start { first, ended_ms: ended_ms.filter(|_| first.key == key) });
-    Offered { offer: Offer { extent, first: start.first, last, versions }, next, records }
+    Offered { offer: Offer { extent, first: start.first, last, versions }, next, records, era: window.era }
 }

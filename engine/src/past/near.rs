@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::Spools;
 use super::sources::{Place, Sources, retry};
 use crate::core::Core;
 use crate::error::ReadError;
-use crate::record::{Record, Version};
+use crate::record::Version;
 use crate::slots::{Partition, is_reserved};
 use crate::spaces::{Space, client_key, space_of};
 
@@ -59,9 +60,9 @@ fn list<'k>(
     })
 }
 
-/// Implements [`Store::read_near`](crate::replicated::Store::read_near). `read` returns the present record.
+/// Implements [`Store::read_near`](crate::replicated::Store::read_near).
 pub(crate) fn read_near(
-    (core, read): (&Core, impl Fn(&[u8]) -> Result<Option<Record>, ReadError>),
+    (core, spools): (&Core, &Spools),
     (partition, keys): (Partition, &[Bytes]),
     version: Version,
     bytes_min: usize,
@@ -74,7 +75,10 @@ pub(crate) fn read_near(
                 Err(ReadError::Damaged { .. }) => Ok(None),
                 value => value.map(|value| value.filter(|value| accepts(index, value))),
             };
-            let mut value = accepted(read(key).map(|found| found.and_then(|record| record.value)))?;
+            let mut value = accepted(Ok(spools.page(partition, key, version).and_then(|it| it.value)))?;
+            if value.is_none() {
+                value = accepted(core.read(key).map(|found| found.and_then(|record| record.value)))?;
+            }
             if value.is_none() && listed.is_none() {
                 listed = Some(list(core, partition, keys, version)?);
             }

@@ -48,6 +48,8 @@ pub(crate) struct Place {
     source: Arc<Source>,
     pub(super) offset: u32,
     pub(super) len: u32,
+    /// Whether its hint says that it is a head.
+    pub(super) is_head: bool,
 }
 
 /// The files of a lookup in one partition.
@@ -132,8 +134,9 @@ impl<'a> Sources<'a> {
         for source in &self.files {
             let mut show = |entry: &HintEntry<'_>| {
                 if let Some(standing) = Standing::of(entry.era, era) {
-                    let place = Place { source: Arc::clone(source), offset: entry.offset, len: entry.len };
-                    show(place, entry, standing);
+                    let HintEntry { offset, len, .. } = *entry;
+                    let is_head = entry.user_flags & crate::HEAD != 0;
+                    show(Place { source: Arc::clone(source), offset, len, is_head }, entry, standing);
                 }
             };
             if let Some(mut rest) = source.section.as_deref() {

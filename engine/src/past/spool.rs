@@ -1,189 +1,213 @@
-//! Spares a walk through changed keys a disk request for each of their cold records.
+//! Spares a walk through former records a disk request for each cold one.
 //!
-//! The walk goes by partition and position, so its records are scattered over all files. A *spool* is a
-//! temporary file into which they are copied from long stretches of those files. It has *parts*, each with
-//! the records of adjacent positions, so the walk reads one part after the other.
+//! An undo and an inheritance go by partition and key, so their records are scattered over all files. A
+//! *spool* has copies of them in temporary files, in the order of the walk ([`sorted`]).
 //!
 //! Invariant: a spool only advises. A record counts only for its key and version, in the era in which it was
 //! listed, and after its checksum. What a spool lacks, for whatever reason, the walk reads itself.
 
 mod making;
+mod sorted;
+mod sorter;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use self::making::Making;
-use super::sources::record_of;
-use super::{ChangedKeys, ChangedWalk};
+use self::sorted::{LoadedParts, Point, SortedFile};
+use super::ChangedKeys;
+use super::sources::Place;
 use crate::core::Core;
-use crate::file_system::FileHandle;
-use crate::file_system::passing::read_in_passing;
-use crate::format::{Era, Kind, Parsed, Salt};
+use crate::format::Era;
 use crate::keydir::position_of;
 use crate::record::{Record, Version};
-use crate::slots::Partition;
+use crate::slots::{PARTITIONS, Partition};
+use crate::spaces::{TreeId, tree_of};
 
 /// Upper bound of the spools: one for each connection of an undo.
 const SPOOLS_MAX: usize = 4;
-/// Upper bound of the parts in memory. Together they take as much as a round.
-const LOADED_MAX: usize = 8;
 /// Calls of [`Spools::age`] without a use after which a spool is freed.
 const IDLE_ROUNDS_MAX: u32 = 60;
 /// Records of a partition for each wanted one up to which a spool may pay.
 const RECORDS_PER_WANTED: usize = 1024;
 /// Wanted records of which a walk examines whether they are cold.
 const SAMPLES: usize = 4;
-/// Partitions by which a connection of an undo may lag behind the one for which a spool was made.
-const LAG_MAX: Partition = 8;
 
-/// A partition, and a position in it.
-type Point = (Partition, u64);
+/// The walk for which a spool is made.
+#[derive(Clone, Debug)]
+pub(crate) enum Purpose {
+    /// The order of its records is their position.
+    Undo(ChangedKeys),
+    /// The order of its records is [`Rank::order`](crate::inheritance::Rank::order).
+    Inheritance {
+        /// Begin of the extent.
+        since_ms: u64,
+        /// Time of the oldest write that the heir lacks.
+        lacks_from_ms: u64,
+    },
+}
 
-/// Records of adjacent positions, in no order. Each follows the salt of the file that had it.
-#[derive(Debug)]
-struct Part {
-    first: Point,
-    /// Its place in the spool.
-    bytes: Range<u64>,
+impl Purpose {
+    fn serves(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Undo(own), Self::Undo(it)) => {
+                (own.after_ms, own.until_ms, &own.prefix) == (it.after_ms, it.until_ms, &it.prefix)
+            }
+            // The times differ a little between partitions.
+            (Self::Inheritance { .. }, Self::Inheritance { .. }) => true,
+            _ => false,
+        }
+    }
+}
+
+/// The place of a walk, and the partitions that it is likely to reach.
+pub(crate) struct Walker<'a> {
+    pub(crate) purpose: Purpose,
+    pub(crate) partition: Partition,
+    pub(crate) order: u128,
+    pub(crate) expected: &'a [Partition],
 }
 
 #[derive(Debug)]
 struct Spool {
-    /// Its `from` is 0.
-    question: ChangedKeys,
+    purpose: Purpose,
+    /// The partition of its first point. The lower ones follow the highest.
+    first: Partition,
     points: Range<Point>,
+    /// Of the partitions that were listed.
     eras: BTreeMap<Partition, Era>,
-    /// It has no name, so it vanishes with the process. `None`: there was nothing to copy, or no way to.
-    file: Option<Arc<dyn FileHandle>>,
-    parts: Vec<Part>,
+    /// Whether it could not be made. It then keeps its walk from trying again.
+    has_failed: bool,
+    records: SortedFile,
+    /// The pages of the former heads among those records, each at the point of its head.
+    pages: SortedFile,
+    /// The trees of these heads, with the position and version of each head.
+    trees: BTreeMap<(Partition, TreeId), (u64, Version)>,
     idle_rounds: u32,
 }
 
 impl Spool {
-    fn answers(&self, question: &ChangedKeys) -> bool {
-        let own = &self.question;
-        (own.after_ms, own.until_ms, &own.prefix) == (question.after_ms, question.until_ms, &question.prefix)
-    }
-}
-
-/// A part in memory.
-#[derive(Debug)]
-struct LoadedPart {
-    /// The file of its spool, and its number there.
-    id: (std::sync::Weak<dyn FileHandle>, usize),
-    bytes: Vec<u8>,
-    /// Position and version of each value, with its offset; sorted.
-    index: Vec<((u64, Version), u32)>,
-}
-
-impl LoadedPart {
-    /// Reads a part. It ends before a record that cannot be read.
-    fn read(file: &Arc<dyn FileHandle>, number: usize, part: &Part) -> Self {
-        let mut bytes = vec![0; (part.bytes.end - part.bytes.start) as usize];
-        if read_in_passing(&**file, &mut bytes, part.bytes.start).is_err() {
-            bytes.clear();
-        }
-        let mut index = Vec::new();
-        let mut at = 0;
-        while let Some(record) = parse(&bytes[at..]) {
-            index.push(((position_of(record.key), record.header.version), at as u32));
-            at += size_of::<Salt>() + record.header.record_len() as usize;
-        }
-        index.sort_unstable();
-        Self { id: (Arc::downgrade(file), number), bytes, index }
+    fn point(&self, partition: Partition, order: u128) -> Point {
+        ((partition + PARTITIONS - self.first) % PARTITIONS, order)
     }
 
-    fn get(&self, key: &[u8], version: Version) -> Option<Record> {
-        let place = self.index.binary_search_by_key(&(position_of(key), version), |(it, _)| *it).ok()?;
-        let record = parse(&self.bytes[self.index[place].1 as usize..])?;
-        (record.key == key && record.header.kind == Kind::Value).then(|| record_of(&record))
+    fn has(&self, walker: &Walker<'_>) -> bool {
+        let point = self.point(walker.partition, walker.order);
+        let is_listed = self.points.contains(&point) && self.eras.contains_key(&walker.partition);
+        self.purpose.serves(&walker.purpose) && (is_listed || self.has_failed)
     }
-}
-
-fn parse(bytes: &[u8]) -> Option<Parsed<'_>> {
-    let (salt, record) = bytes.split_first_chunk()?;
-    Parsed::parse(record, Salt(u64::from_le_bytes(*salt))).ok()
 }
 
 /// The spools of a store.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 #[doc(hidden)]
 pub struct Spools {
-    /// The complete ones, and the parts in memory; the oldest first.
-    ready: Mutex<(Vec<Spool>, VecDeque<LoadedPart>)>,
+    /// The complete ones, the oldest first, and their parts in memory.
+    ready: Mutex<(Vec<Spool>, LoadedParts)>,
     /// Held during a step, so that the memory does not grow with the number of walks.
     making: Mutex<Option<Making>>,
+    tree_in: fn(&Record) -> Option<TreeId>,
+}
+
+impl Default for Spools {
+    fn default() -> Self {
+        Self::new(|_| None)
+    }
 }
 
 impl Spools {
-    /// Returns whether a walk should take its next page now. Otherwise this call has worked on a spool for
-    /// about a second, and the walk asks again.
-    pub(super) fn prepare(
-        &self,
-        core: &Core,
-        (walk, expected): (&ChangedWalk, &[Partition]),
-        at: (Partition, &ChangedKeys),
-    ) -> bool {
-        if expected.is_empty() || core.merges.is_space_low() || self.covers(at) || !pays(core, walk) {
-            return true;
-        }
-        let mut making = self.making.lock();
-        if !self.covers(at) {
-            let unfinished = making.take().unwrap_or_else(|| Making::begin(core, at, expected));
-            match unfinished.step(core) {
-                Ok(spool) => self.keep(spool),
-                Err(unfinished) => *making = Some(*unfinished),
-            }
-        }
-        self.covers(at)
+    /// Creates them. `tree_in` returns the tree of a record that is a head with pages.
+    pub fn new(tree_in: fn(&Record) -> Option<TreeId>) -> Self {
+        Self { ready: Mutex::default(), making: Mutex::default(), tree_in }
     }
 
-    fn covers(&self, (partition, question): (Partition, &ChangedKeys)) -> bool {
-        self.ready.lock().0.iter().any(|spool| {
-            let first = spool.points.start.0;
-            let lags = (first.saturating_sub(LAG_MAX)..first).contains(&partition);
-            spool.answers(question) && (lags || spool.points.contains(&(partition, question.from)))
-        })
+    pub(super) fn has_pages(&self, record: &Record) -> bool {
+        (self.tree_in)(record).is_some()
+    }
+
+    /// Returns `None` if a walk should read on now. Otherwise this call has worked on a spool, for at most
+    /// about a second and `bytes_max`, and returns the bytes that it has read. The walk then asks again.
+    pub(crate) fn prepare(
+        &self,
+        core: &Core,
+        walker: &Walker<'_>,
+        bytes_max: u64,
+        pays: impl FnOnce() -> bool,
+    ) -> Option<u64> {
+        if walker.expected.is_empty() || core.merges.is_space_low() || self.covers(walker) || !pays() {
+            return None;
+        }
+        let mut making = self.making.lock();
+        if self.covers(walker) {
+            return None;
+        }
+        // A connection that lags behind the others needs only the partitions before their spool.
+        let is_covered = |partition| {
+            self.covers(&Walker { purpose: walker.purpose.clone(), partition, order: 0, ..*walker })
+        };
+        let begin = || Making::begin(core, walker, is_covered, self.tree_in);
+        let mut unfinished = making.take().unwrap_or_else(begin);
+        let bytes = unfinished.step(core, bytes_max);
+        if unfinished.is_complete() {
+            self.keep(unfinished.spool);
+        } else {
+            *making = Some(unfinished);
+        }
+        Some(bytes)
+    }
+
+    pub(super) fn covers(&self, walker: &Walker<'_>) -> bool {
+        self.ready.lock().0.iter().any(|spool| spool.has(walker))
     }
 
     fn keep(&self, spool: Spool) {
         let spools = &mut self.ready.lock().0;
-        spools.sort_by_key(|spool| std::cmp::Reverse(spool.idle_rounds));
+        spools.sort_by_key(|spool| (std::cmp::Reverse(spool.idle_rounds), spool.records.parts.len()));
         spools.drain(..(spools.len() + 1).saturating_sub(SPOOLS_MAX));
         spools.push(spool);
     }
 
-    /// Returns the position after a question's at which its spool ends. A page stops there.
-    pub(super) fn end(&self, partition: Partition, question: &ChangedKeys) -> Option<u64> {
+    /// Returns the order at which the spool of a walk ends, if that is in its present partition.
+    pub(crate) fn end(&self, walker: &Walker<'_>) -> Option<u128> {
         let spools = &self.ready.lock().0;
-        let own = spools
-            .iter()
-            .filter(|it| it.answers(question) && it.points.contains(&(partition, question.from)));
-        own.map(|spool| spool.points.end).max().filter(|end| end.0 == partition).map(|end| end.1)
+        let end = |spool: &Spool| {
+            let (turn, order) = spool.points.end;
+            (spool.has_failed || turn > spool.point(walker.partition, 0).0, order)
+        };
+        let (is_later, order) = spools.iter().filter(|spool| spool.has(walker)).map(end).max()?;
+        (!is_later).then_some(order)
     }
 
-    /// Returns this version of a key, if it is a value that a spool has.
-    pub(super) fn get(
+    /// Returns this version of the key at a position, if a spool has it in that order of a walk. The caller
+    /// checks the key.
+    pub(crate) fn get(
         &self,
         (partition, era): (Partition, Era),
-        key: &[u8],
-        version: Version,
+        (purpose, order): (&Purpose, u128),
+        (position, version): (u64, Version),
     ) -> Option<Record> {
         let (spools, loaded) = &mut *self.ready.lock();
-        let point = (partition, position_of(key));
-        let is_usable = |it: &&mut Spool| it.points.contains(&point) && it.eras.get(&partition) == Some(&era);
+        let is_usable = |it: &&mut Spool| {
+            it.points.contains(&it.point(partition, order))
+                && it.purpose.serves(purpose)
+                && it.eras.get(&partition) == Some(&era)
+        };
         spools.iter_mut().rev().filter(is_usable).find_map(|spool| {
             spool.idle_rounds = 0;
-            let file = spool.file.as_ref()?;
-            let number = spool.parts.partition_point(|part| part.first <= point).checked_sub(1)?;
-            let is_it = |part: &LoadedPart| part.id.1 == number && part.id.0.ptr_eq(&Arc::downgrade(file));
-            let part = loaded.iter().position(is_it).and_then(|place| loaded.remove(place));
-            loaded.drain(..(loaded.len() + 1).saturating_sub(LOADED_MAX));
-            loaded.push_back(part.unwrap_or_else(|| LoadedPart::read(file, number, &spool.parts[number])));
-            loaded.back()?.get(key, version)
+            loaded.get(&spool.records, spool.point(partition, order), position, Some(version))
+        })
+    }
+
+    /// Returns the page with this key that the head with this version may name, if a spool has one.
+    pub(super) fn page(&self, partition: Partition, key: &[u8], head: Version) -> Option<Record> {
+        let (id, _) = tree_of(key)?;
+        let (spools, loaded) = &mut *self.ready.lock();
+        spools.iter_mut().rev().find_map(|spool| {
+            let (owner, _) = *spool.trees.get(&(partition, id)).filter(|(_, version)| *version == head)?;
+            spool.idle_rounds = 0;
+            loaded.get(&spool.pages, spool.point(partition, owner.into()), position_of(key), None)
         })
     }
 
@@ -198,14 +222,14 @@ impl Spools {
         }
         if let Some(mut ready) = self.ready.try_lock() {
             ready.0.retain_mut(stays);
-            ready.1.retain(|part| part.id.0.strong_count() > 0);
+            ready.1.forget_removed();
         }
     }
 }
 
-/// Returns whether a walk is about to read many cold records.
-fn pays(core: &Core, walk: &ChangedWalk) -> bool {
-    let wanted = walk.wanted().count();
-    let mut samples = walk.wanted().step_by(wanted.div_ceil(SAMPLES).max(1));
-    wanted * RECORDS_PER_WANTED >= walk.records && samples.any(|(_, place)| place.is_cold(core))
+/// Returns whether a walk is about to read many cold records, in a partition that has `records`.
+pub(crate) fn pays<'a>(core: &Core, wanted: impl Iterator<Item = &'a Place> + Clone, records: usize) -> bool {
+    let count = wanted.clone().count();
+    let mut samples = wanted.step_by(count.div_ceil(SAMPLES).max(1));
+    count * RECORDS_PER_WANTED >= records && samples.any(|place| place.is_cold(core))
 }

@@ -45,6 +45,13 @@ impl Store {
         self.found(key).as_slice().iter().any(|entry| self.0.files.is_cold(entry.location()))
     }
 
+    /// Returns the same of the records at a position.
+    #[doc(hidden)]
+    pub fn is_cold_at(&self, partition: Partition, position: u64) -> bool {
+        let entries = self.0.keydir.entries_at(partition, position);
+        entries.as_slice().iter().any(|entry| self.0.files.is_cold(entry.location()))
+    }
+
     /// Reads the records of these keys at once, and adds them to `loaded`. Blocks.
     pub fn load<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>, loaded: &mut Loaded) {
         self.load_with(keys, loaded, Caching::Client);

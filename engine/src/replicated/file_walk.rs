@@ -1,13 +1,13 @@
 //! Reads chosen records in the order of their files, for a job to which that order is all the same.
 
-use super::Store;
+use super::{LiveEntry, Store};
 use crate::data_file::Stored;
 use crate::keydir::Listed;
 use crate::record::Record;
 use crate::scan::POSITION_STEP;
 use crate::slots::Partition;
 use crate::spaces::Space;
-use crate::stretches::{self, has_cold, is_dense, place_of, stretches};
+use crate::stretches::{self, STRETCH_BYTES_MAX, has_cold, is_dense, place_of, stretches};
 use crate::table::Entry;
 
 /// Entries that are listed under one lock of the keydir.
@@ -33,21 +33,32 @@ impl<T> Default for FileWalk<T> {
 }
 
 impl<T: Copy> FileWalk<T> {
-    /// Adds the live records of a space. Reads no disk.
-    pub fn add_space(&mut self, store: &Store, (partition, space): (Partition, Space), note: T) {
+    /// Adds the live records of a space that get a note. Reads no disk.
+    pub fn add_space(
+        &mut self,
+        store: &Store,
+        (partition, space): (Partition, Space),
+        note: impl Fn(&LiveEntry) -> Option<T>,
+    ) {
         let mut next = Some(0);
         while let Some(from) = next {
             let entries;
             (entries, next) =
                 store.0.keydir.page(partition, from, LISTED_PER_STEP, POSITION_STEP, Listed::Of(space));
-            self.wanted.extend(entries.into_iter().map(|entry| (entry, note)));
+            self.wanted.extend(entries.into_iter().filter_map(|it| Some((it, note(&LiveEntry::of(&it))?))));
         }
     }
 
-    /// Adds the live record of a key, and those of other keys at its position. Reads no disk.
-    pub fn add_key(&mut self, store: &Store, key: &[u8], note: T) {
+    /// Adds the record of a key, and those of other keys at its position. Returns their number. Reads no disk.
+    pub fn add_key(&mut self, store: &Store, key: &[u8], note: T) -> usize {
         let found = store.found(key);
-        self.wanted.extend(found.as_slice().iter().filter(|it| !it.is_tombstone()).map(|it| (*it, note)));
+        self.wanted.extend(found.as_slice().iter().map(|it| (*it, note)));
+        found.as_slice().len()
+    }
+
+    /// Returns the number of the records that it has yet to read or pass over.
+    pub fn left(&self) -> usize {
+        self.wanted.len() - self.done
     }
 
     /// Returns whether a sample of its records has a cold one.
@@ -59,6 +70,15 @@ impl<T: Copy> FileWalk<T> {
     /// Reads the next stretch of a file; `None` after the last. A record may have been replaced meanwhile.
     /// Leaves out those that are damaged or were moved, and cold ones that lie too far apart. Blocks.
     pub fn step(&mut self, store: &Store) -> Option<Vec<(Record, T)>> {
+        let first = self.done;
+        let mut found = self.read_stretch(store)?;
+        while found.is_empty() && self.left() > 0 && self.done - first < STEP_RECORDS_MAX {
+            found = self.read_stretch(store)?;
+        }
+        Some(found)
+    }
+
+    fn read_stretch(&mut self, store: &Store) -> Option<Vec<(Record, T)>> {
         if self.done == 0 {
             self.wanted.sort_unstable_by_key(|(entry, _)| place_of(entry));
         }
@@ -66,7 +86,9 @@ impl<T: Copy> FileWalk<T> {
         let files = &store.0.files;
         let file = left.first()?.0.location().file;
         let of_file = left.iter().map(|(entry, _)| *entry).take_while(|it| it.location().file == file);
-        let entries = Vec::from_iter(of_file.take(STEP_RECORDS_MAX));
+        let end = u64::from(left[0].0.location().offset) + u64::from(STRETCH_BYTES_MAX);
+        let near = of_file.take_while(|it| u64::from(it.location().offset) < end);
+        let entries = Vec::from_iter(near.take(STEP_RECORDS_MAX));
         let stretch = stretches(&entries).next()?;
         self.done += stretch.len();
         let found: Vec<(&Entry, Stored)> = if !has_cold(files, stretch, SAMPLES.1) {

@@ -29,6 +29,13 @@ pub struct LiveEntry {
     pub expires: bool,
 }
 
+impl LiveEntry {
+    pub(super) fn of(entry: &Entry) -> Self {
+        let bytes = entry.location().len.into();
+        Self { position: entry.position, version: entry.version(), bytes, expires: entry.expires() }
+    }
+}
+
 impl Store {
     /// Returns the figures of one space of a partition, in constant time.
     pub fn space_stats(&self, partition: Partition, space: Space) -> SpaceStats {
@@ -99,13 +106,7 @@ impl Store {
     ) -> (Vec<LiveEntry>, Option<u64>) {
         let (entries, next) =
             self.0.keydir.page(partition, from, limit, scan::POSITION_STEP, Listed::Of(space));
-        let live = |entry: &Entry| LiveEntry {
-            position: entry.position,
-            version: entry.version(),
-            bytes: entry.location().len.into(),
-            expires: entry.expires(),
-        };
-        (entries.iter().map(live).collect(), next)
+        (entries.iter().map(LiveEntry::of).collect(), next)
     }
 
     /// Returns the keys of those of these entries that are neither damaged nor replaced. They are of a walk

@@ -6,6 +6,9 @@ use super::faults::{FileCall, Verdict};
 use super::tree::NodeId;
 use super::{FaultyFileSystem, State};
 use crate::file_system::FileHandle;
+use crate::format::FILE_HEADER_LEN;
+
+const PAGE_BYTES: u64 = 4096;
 
 /// A held lock.
 #[derive(Debug)]
@@ -46,10 +49,17 @@ impl Handle {
         state.call(kind, &name, act)
     }
 
-    fn note_read(&self, offset: u64) {
+    fn note_read(&self, offset: u64, len: usize) {
         let watcher = self.file_system.0.lock().read_watcher.clone();
         let watcher = watcher.filter(|it| it.lengths.get(&self.node).is_some_and(|len| offset < *len));
-        watcher.filter(|_| !self.is_cached(offset, 0)).inspect(|watcher| (watcher.show)());
+        let Some(watcher) = watcher.filter(|_| !self.is_cached(offset, 0)) else { return };
+        let is_header = offset == 0 && len <= FILE_HEADER_LEN;
+        let is_kept =
+            is_header || self.file_system.0.lock().name(self.node).to_string_lossy().ends_with("hint");
+        let pages = offset / PAGE_BYTES..(offset + len as u64).div_ceil(PAGE_BYTES);
+        if !is_kept || pages.filter(|page| watcher.pages.lock().insert((self.node, *page))).count() > 0 {
+            (watcher.show)();
+        }
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -86,7 +96,7 @@ impl Handle {
 
 impl FileHandle for Handle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.note_read(offset);
+        self.note_read(offset, buffer.len());
         self.call(FileCall::Read, |state| {
             let wanted = state.control.transfer(buffer.len());
             let content = state.tree.content(self.node)?;
@@ -147,8 +157,8 @@ impl FileHandle for Handle {
         self.file_system.0.lock().cached.as_ref().is_none_or(|cached| cached.contains(&(self.node, offset)))
     }
 
-    fn load(&self, offset: u64, _len: usize) {
-        self.note_read(offset);
+    fn load(&self, offset: u64, len: usize) {
+        self.note_read(offset, len);
         if let Some(cached) = &mut self.file_system.0.lock().cached {
             cached.insert((self.node, offset));
         }

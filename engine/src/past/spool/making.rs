@@ -1,223 +1,257 @@
-//! Makes a spool in steps: lists the records that a walk will want, and copies them in the order of their
-//! files.
+//! Makes a spool in steps: lists the records that a walk will want, and lets a [`Sorter`] copy them. Then it
+//! does the same for the pages of the former heads among them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::{LOADED_MAX, Part, Point, Spool};
-use crate::cold::bytes_ahead;
+use super::sorted::SortedFile;
+use super::sorter::Sorter;
+use super::{Purpose, Spool, Walker};
 use crate::core::Core;
-use crate::file_system::passing::read_in_passing;
-use crate::format::Salt;
-use crate::past::sources::{Place, retry};
+use crate::format::standing::Standing;
+use crate::inheritance::{Start, former_places};
+use crate::keydir::position_of;
+use crate::past::sources::{Place, Sources, retry};
 use crate::past::{ChangedKeys, ChangedWalk};
-use crate::slots::{PARTITIONS, Partition};
-use crate::stretches::{BYTES_PER_COST, Extent, extent_of, is_dense, stretches};
+use crate::record::{Record, Version};
+use crate::slots::{PARTITIONS, Partition, partition_of};
+use crate::spaces::{Space, TreeId, space_of, tree_of};
 
 /// Time after which a step ends, because a client waits for it.
 const STEP_MAX: Duration = Duration::from_secs(1);
 /// Listings and reads after which it ends in a model.
 const MODEL_STEP_MAX: usize = 64;
-/// Lower bound of the bytes that one call writes into a part.
-const WRITE_BYTES_MIN: u64 = 16 << 10;
-/// Free bytes of the disk for each byte that a spool may take.
-const FREE_PER_BYTE: u64 = 8;
-/// Keys of a large store for each record of a spool, whose list so takes two bytes for each key.
-const KEYS_PER_RECORD: u64 = 8;
+/// Records in the list of a sorter that take as much memory as the note of one head, or of one page.
+const RECORDS_PER_NOTE: usize = 8;
 
-/// A record to copy. Ordered as the files are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Wanted {
-    /// Its place in [`Making::files`].
-    file: u32,
-    offset: u32,
-    len: u32,
-    part: u32,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Records,
+    Pages,
+    Complete,
 }
 
-impl Extent for Wanted {
-    fn extent(&self) -> Range<u64> {
-        self.offset.into()..u64::from(self.offset) + u64::from(self.len)
-    }
-}
-
-/// A spool that is not complete. While it is listed, its `points` and the `bytes` of its parts grow. Then
-/// these `bytes` are emptied, and grow again with the copied records.
+/// A spool that is not complete.
 #[derive(Debug)]
 pub(super) struct Making {
     pub(super) spool: Spool,
-    /// The partitions that are left to list, from the one in which the spool ends so far.
+    stage: Stage,
+    sorter: Sorter,
+    /// The partitions that are left to list in this stage.
     unlisted: VecDeque<Partition>,
-    /// Number of the records of the partition that was listed last.
+    /// The order at which the listing of the first of them continues.
+    from: u128,
+    /// The same for an inheritance, once it has listed a part of that partition.
+    start: Option<Start>,
+    /// Number of the records of that partition, once it has listed a part of it.
     records: usize,
-    /// Any place in each file that has wanted records, and the numbers of the files by their ids.
-    files: (Vec<Place>, BTreeMap<(u64, u64), u32>),
-    wanted: Vec<Wanted>,
-    /// Number of the wanted records that are copied, or passed over.
-    copied: usize,
-    /// For each part, what is not written yet.
-    buffers: Vec<Vec<u8>>,
-    /// Bytes for the buffers, and later for the parts in memory.
-    memory: u64,
-    records_max: usize,
-    bytes_max: u64,
+    /// Live keys of the walk's partitions.
+    keys: u64,
+    tree_in: fn(&Record) -> Option<TreeId>,
 }
 
 impl Making {
+    /// Begins a spool at the place of a walk. It ends before the first partition that `is_covered`.
     pub(super) fn begin(
         core: &Core,
-        (first, question): (Partition, &ChangedKeys),
-        expected: &[Partition],
+        walker: &Walker<'_>,
+        is_covered: impl Fn(Partition) -> bool,
+        tree_in: fn(&Record) -> Option<TreeId>,
     ) -> Self {
-        let memory = bytes_ahead(core);
-        let begin = (first, question.from);
-        let keys: u64 = expected.iter().map(|it| core.keydir.stats(*it).live_keys).sum();
-        let room = core.space().map_or(0, |space| space.free_bytes / FREE_PER_BYTE);
+        let first = walker.partition;
         let spool = Spool {
-            question: ChangedKeys { from: 0, ..question.clone() },
-            points: begin..begin,
+            purpose: walker.purpose.clone(),
+            first,
+            points: (0, walker.order)..(PARTITIONS, 0),
             eras: BTreeMap::new(),
-            file: None,
-            parts: Vec::new(),
+            has_failed: false,
+            records: SortedFile::default(),
+            pages: SortedFile::default(),
+            trees: BTreeMap::new(),
             idle_rounds: 0,
         };
-        Self {
-            spool,
-            unlisted: [first].into_iter().chain(expected.iter().copied().filter(|it| *it > first)).collect(),
-            records: 0,
-            files: Default::default(),
-            wanted: Vec::new(),
-            copied: 0,
-            buffers: Vec::new(),
-            memory,
-            records_max: (memory / size_of::<Wanted>() as u64).max(keys / KEYS_PER_RECORD) as usize,
-            bytes_max: room.min(memory / WRITE_BYTES_MIN * memory / LOADED_MAX as u64),
-        }
+        let mut later = Vec::from_iter(walker.expected.iter().copied().filter(|it| *it != first));
+        later.sort_unstable_by_key(|partition| spool.point(*partition, 0));
+        let later = later.into_iter().take_while(|partition| !is_covered(*partition));
+        let unlisted = VecDeque::from_iter([first].into_iter().chain(later));
+        let keys = unlisted.iter().map(|it| core.keydir.stats(*it).live_keys).sum();
+        let sorter = Sorter::new(core, keys);
+        let from = walker.order;
+        Self { spool, stage: Stage::Records, sorter, unlisted, from, start: None, records: 0, keys, tree_in }
     }
 
-    /// Works for a moment. Returns the spool if it is complete, which it is also after a failure.
-    pub(super) fn step(mut self, core: &Core) -> Result<Spool, Box<Self>> {
+    /// Returns whether the spool is complete, which it is also after a failure.
+    pub(super) fn is_complete(&self) -> bool {
+        self.stage == Stage::Complete
+    }
+
+    /// Works for a moment, and returns the bytes that it has read of records.
+    pub(super) fn step(&mut self, core: &Core, bytes_max: u64) -> u64 {
         let is_model = core.directory.file_system().models_cache();
         let began = Instant::now();
+        let is_in_time = |done| if is_model { done < MODEL_STEP_MAX } else { began.elapsed() < STEP_MAX };
         self.spool.idle_rounds = 0;
-        for _ in (0..)
-            .take_while(|done| if is_model { *done < MODEL_STEP_MAX } else { began.elapsed() < STEP_MAX })
-        {
-            let is_complete = match self.unlisted.front() {
-                Some(&partition) => self.list(core, partition).map(|()| false),
-                None => self.copy(core),
-            };
-            match is_complete {
-                Ok(false) => {}
-                Ok(true) => return Ok(self.spool),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot sort former records ahead; an undo reads them one by one");
-                    let points = self.spool.points.start..(PARTITIONS, 0);
-                    return Ok(Spool { points, file: None, ..self.spool });
-                }
+        let mut bytes = 0;
+        for done in 0.. {
+            if self.is_complete() || bytes >= bytes_max || !is_in_time(done) {
+                break;
             }
+            bytes += self.list_or_copy(core).unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot sort former records ahead; they are read one by one");
+                self.spool.has_failed = true;
+                self.stage = Stage::Complete;
+                0
+            });
         }
-        Err(Box::new(self))
+        bytes
     }
 
-    /// Lists the next keys of a partition, as the walk will.
-    fn list(&mut self, core: &Core, partition: Partition) -> io::Result<()> {
-        let from = Some(self.spool.points.end).filter(|end| end.0 == partition).map_or(0, |end| end.1);
-        let question = ChangedKeys { from, ..self.spool.question.clone() };
-        let records = if from == 0 { 0 } else { self.records };
-        let walk =
-            retry(|| ChangedWalk::list(core, partition, &question, records)).map_err(io::Error::other)?;
+    fn list_or_copy(&mut self, core: &Core) -> io::Result<u64> {
+        let Some(&partition) = self.unlisted.front() else { return self.copy(core) };
+        let next = match (self.stage, self.spool.purpose.clone()) {
+            (Stage::Pages, Purpose::Undo(question)) => self.list_pages(core, partition, question.after_ms)?,
+            (_, Purpose::Undo(question)) => self.list_changed(core, partition, question)?,
+            (_, Purpose::Inheritance { since_ms, lacks_from_ms }) => {
+                self.list_former(core, partition, (since_ms, lacks_from_ms))?
+            }
+        };
+        self.from = next.unwrap_or(0);
+        if next.is_none() {
+            self.unlisted.pop_front();
+            self.records = 0;
+        }
+        Ok(0)
+    }
+
+    /// Adds a record to the sorter. If that is full, the spool ends before it, and this returns `false`.
+    fn add(&mut self, (partition, order): (Partition, u128), place: &Place, is_shown: bool) -> bool {
+        let point = self.spool.point(partition, order);
+        let is_added = self.sorter.add(point, place, is_shown);
+        if !is_added {
+            self.spool.points.end = point;
+            self.unlisted.clear();
+        }
+        is_added
+    }
+
+    /// Lists the next keys of a partition, as an undo will. Returns the order at which further ones follow.
+    fn list_changed(
+        &mut self,
+        core: &Core,
+        partition: Partition,
+        question: ChangedKeys,
+    ) -> io::Result<Option<u128>> {
+        let question = ChangedKeys { from: self.from as u64, ..question };
+        let walk = retry(|| ChangedWalk::list(core, partition, &question, self.records));
+        let walk = walk.map_err(io::Error::other)?;
         self.records = walk.records;
         self.spool.eras.entry(partition).or_insert(walk.era);
-        let mut last = None;
-        for (position, place) in walk.wanted().filter(|(_, place)| u64::from(place.len) < BYTES_PER_COST) {
-            let is_new = last.replace(position) != Some(position);
-            if is_new && self.is_full() {
-                self.spool.points.end = (partition, position);
-                self.unlisted.clear();
-                return Ok(());
-            }
-            self.want((partition, position), is_new, place);
-        }
-        self.spool.points.end = walk.window.end.map_or((partition + 1, 0), |end| (partition, end));
-        if walk.window.end.is_none() {
-            self.unlisted.pop_front();
-        }
-        Ok(())
-    }
-
-    /// Returns whether the spool takes no further key. It takes at least one, so that its walk gets on.
-    fn is_full(&self) -> bool {
-        let has_all_bytes = self.spool.parts.last().is_some_and(|last| last.bytes.end >= self.bytes_max);
-        has_all_bytes || self.wanted.len() >= self.records_max
-    }
-
-    /// Reserves room for a record. `is_new`: it is the first one at its point, and so may begin a part.
-    fn want(&mut self, point: Point, is_new: bool, place: &Place) {
-        let parts = &mut self.spool.parts;
-        let Range { start, end } = parts.last().map_or(0..0, |last| last.bytes.clone());
-        if parts.is_empty() || is_new && end - start >= self.memory / LOADED_MAX as u64 {
-            parts.push(Part { first: point, bytes: end..end });
-        }
-        let part = parts.len() - 1;
-        parts[part].bytes.end += size_of::<Salt>() as u64 + u64::from(place.len);
-        let (places, numbers) = &mut self.files;
-        let file = *numbers.entry((place.file().id, place.file().salt.0)).or_insert_with(|| {
-            places.push(place.clone());
-            places.len() as u32 - 1
+        // Only a head with pages is worth a request of its own.
+        let has_pages = walk.has_pages;
+        let has_room = walk.wanted().all(|(position, place, is_former)| {
+            self.add((partition, position.into()), place, has_pages && is_former && place.is_head)
         });
-        self.wanted.push(Wanted { file, offset: place.offset, len: place.len, part: part as u32 });
+        Ok(walk.window.end.filter(|_| has_room).map(u128::from))
     }
 
-    /// Copies the records of the next stretch that pays; returns whether none is left.
-    fn copy(&mut self, core: &Core) -> io::Result<bool> {
-        if self.buffers.len() < self.spool.parts.len() {
-            self.wanted.sort_unstable();
-            self.buffers.resize(self.spool.parts.len(), Vec::new());
-            self.spool.parts.iter_mut().for_each(|part| part.bytes.end = part.bytes.start);
-        }
-        let left = &self.wanted[self.copied..];
-        let Some(first) = left.first() else {
-            return (0..self.buffers.len()).try_for_each(|part| self.write(core, part)).map(|()| true);
-        };
-        let of_file = &left[..left.partition_point(|it| it.file == first.file)];
-        let stretch = stretches(of_file).inspect(|it| self.copied += it.len()).find(|it| is_dense(it));
-        let Some(stretch) = stretch.map(<[Wanted]>::to_vec) else { return Ok(false) };
-        let (place, Range { start, end }) = (&self.files.0[first.file as usize], extent_of(&stretch));
-        let salt = place.file().salt;
-        let mut bytes = vec![0; (end - start) as usize];
-        // A merge may have removed the file. The walk finds its records elsewhere.
-        if !place.open(core).is_ok_and(|file| read_in_passing(&*file, &mut bytes, start).is_ok()) {
-            return Ok(false);
-        }
-        let buffer_bytes = (self.memory / 2) as usize / self.buffers.len();
-        for wanted in stretch {
-            let part = wanted.part as usize;
-            let at = (wanted.extent().start - start) as usize;
-            self.buffers[part].extend_from_slice(&salt.0.to_le_bytes());
-            self.buffers[part].extend_from_slice(&bytes[at..at + wanted.len as usize]);
-            if self.buffers[part].len() >= buffer_bytes.max(WRITE_BYTES_MIN as usize) {
-                self.write(core, part)?;
+    /// Does the same for an inheritance.
+    fn list_former(
+        &mut self,
+        core: &Core,
+        partition: Partition,
+        times_ms: (u64, u64),
+    ) -> io::Result<Option<u128>> {
+        let start = self.start.take().unwrap_or_else(|| Start::at(self.from));
+        let former = former_places(core, partition, times_ms, start).map_err(io::Error::other)?;
+        self.spool.eras.entry(partition).or_insert(former.era);
+        // The first listing begins with the newest version of the walk's key.
+        let from = self.from;
+        let mut places = former.places.iter().filter(|(order, _)| *order >= from);
+        let has_room = places.all(|(order, place)| self.add((partition, *order), place, false));
+        self.start = former.next.filter(|_| has_room);
+        Ok(self.start.map(|_| from))
+    }
+
+    /// Does the same for the pages of the former heads: of each, the version that it had at a time.
+    fn list_pages(&mut self, core: &Core, partition: Partition, time_ms: u64) -> io::Result<Option<u128>> {
+        let listed = retry(|| {
+            Sources::list_for_many(core, partition)?.fold(Pages::default, |pages, place, entry, standing| {
+                if space_of(entry.key) == Space::Pages
+                    && let Some((id, Some(number))) = tree_of(entry.key)
+                    && let Some(&(owner, _)) = self.spool.trees.get(&(partition, id))
+                    && u128::from(owner) >= self.from
+                    && entry.written_ms <= time_ms
+                    && standing != Standing::Void
+                {
+                    let place = entry.bound.is_none().then_some(place);
+                    pages.note((owner, number), entry.version, place, self.sorter.records_max);
+                }
+            })
+        });
+        let Pages { newest, end } = listed.map_err(io::Error::other)?;
+        let live = newest.into_iter().filter_map(|((owner, _), (_, place))| Some((owner, place?)));
+        for pages in Vec::from_iter(live).chunk_by(|one, other| one.0 == other.0) {
+            // A part has to fit into memory.
+            let fits = pages.iter().map(|(_, it)| u64::from(it.len)).sum::<u64>() <= self.sorter.part_bytes();
+            if fits && !pages.iter().all(|(owner, it)| self.add((partition, (*owner).into()), it, false)) {
+                return Ok(None);
             }
         }
-        Ok(false)
+        // One collection may have more pages than a listing takes.
+        Ok(end.map(|end| u128::from(end).max(self.from + 1)))
     }
 
-    /// Appends its buffer to a part.
-    fn write(&mut self, core: &Core, part: usize) -> io::Result<()> {
-        let buffer = std::mem::take(&mut self.buffers[part]);
-        if buffer.is_empty() {
-            return Ok(());
-        }
-        let file = match &mut self.spool.file {
-            Some(file) => file,
-            none => none.insert(core.directory.create_nameless().map_err(io::Error::other)?),
+    /// Copies the next stretch, or begins the next stage.
+    fn copy(&mut self, core: &Core) -> io::Result<u64> {
+        let trees_max = self.sorter.records_max / RECORDS_PER_NOTE;
+        let note_tree = |head: Record| {
+            if let Some(id) = (self.tree_in)(&head).filter(|_| self.spool.trees.len() < trees_max) {
+                self.spool
+                    .trees
+                    .insert((partition_of(&head.key), id), (position_of(&head.key), head.version));
+            }
         };
-        let written = &mut self.spool.parts[part].bytes;
-        file.write_all_at(&buffer, written.end)?;
-        written.end += buffer.len() as u64;
-        Ok(())
+        if let Some(bytes) = self.sorter.copy(core, note_tree)? {
+            return Ok(bytes);
+        }
+        let sorted = std::mem::replace(&mut self.sorter, Sorter::new(core, self.keys)).sorted;
+        if self.stage == Stage::Pages {
+            self.spool.pages = sorted;
+            self.stage = Stage::Complete;
+            return Ok(0);
+        }
+        self.spool.records = sorted;
+        let partitions = BTreeSet::from_iter(self.spool.trees.keys().map(|(partition, _)| *partition));
+        self.unlisted = partitions.into_iter().collect();
+        self.unlisted.make_contiguous().sort_unstable_by_key(|it| self.spool.point(*it, 0));
+        self.stage = Stage::Pages;
+        Ok(0)
+    }
+}
+
+/// The pages of the heads with the lowest positions.
+#[derive(Default)]
+struct Pages {
+    /// By the position of the head and the page number; without a place: a tombstone.
+    newest: BTreeMap<(u64, u64), (Version, Option<Place>)>,
+    /// Position from which on heads were left out.
+    end: Option<u64>,
+}
+
+impl Pages {
+    fn note(&mut self, page: (u64, u64), version: Version, place: Option<Place>, records_max: usize) {
+        if self.end.is_some_and(|end| page.0 >= end) {
+            return;
+        }
+        let newest = self.newest.entry(page).or_default();
+        // The end of an inherited value is a tombstone of its version.
+        if (version, place.is_none()) > (newest.0, newest.1.is_none()) {
+            *newest = (version, place);
+        }
+        if self.newest.len() > records_max / RECORDS_PER_NOTE {
+            self.end = self.newest.last_key_value().map(|((owner, _), _)| *owner);
+            self.newest.split_off(&(self.end.unwrap_or(0), 0));
+        }
     }
 }

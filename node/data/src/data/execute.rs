@@ -26,8 +26,8 @@ use crate::kv::{
 };
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    self, Certainty, Conditions, Cut, Doubt, Look, Primary, Seen, Surroundings, Swept, Unfinished, Unknown,
-    Writes, entry, journal_key,
+    self, Certainty, Conditions, Cut, Doubt, Look, Phase, Primary, Seen, Surroundings, Swept, Unfinished,
+    Unknown, Writes, entry, journal_key,
 };
 use crate::pool::{Meter, Share};
 
@@ -42,10 +42,12 @@ pub(super) type Executed = partition::Executed<Reply, ReadError>;
 /// The records that an execution may read under the partition's lock.
 #[derive(Clone, Copy)]
 pub(super) enum Readable<'a> {
-    /// Of clients' keys and pages only those in the page cache. The nodes' own records are seldom cold.
+    /// Of clients' keys, pages and receipts only those in the page cache. The callers load the others first.
     Cache,
     /// The same, and those of these that are still the newest.
     Loaded(&'a Loaded),
+    /// The same for records that were read in any way.
+    Known(&'a [Record]),
     /// All, but first those of these that are still the newest.
     LoadedOrDisk(&'a Loaded),
     /// All.
@@ -102,11 +104,22 @@ impl Surroundings for Here<'_> {
             {
                 Ok(Some(record))
             }
-            Readable::Loaded(_) if is_of_client => engine.read_cached(key).ok_or(Unknown::Cold)?,
+            Readable::Known(known)
+                if let Some(record) = known.iter().find(|it| it.key == key)
+                    && engine.has_version(self.partition, position_of(key), record.version) =>
+            {
+                Ok(Some(record.clone()))
+            }
+            Readable::Loaded(_) | Readable::Known(_) if is_of_client => {
+                engine.read_cached(key).ok_or(Unknown::Cold)?
+            }
             Readable::Stale(record) if record.key == key => Ok(Some(record.clone())),
-            // The tombstone of a receipt stays for long, and so may be cold. A live receipt is recent.
+            // The tombstone of a receipt stays for long, and so may be cold.
             _ if is_receipt(key) && !engine.is_live(key) && !self.shared.damage.is_in(self.partition) => {
                 Ok(None)
+            }
+            Readable::Cache | Readable::Loaded(_) if is_receipt(key) => {
+                engine.read_cached(key).ok_or(Unknown::Cold)?
             }
             _ => engine.read(key),
         };
@@ -352,6 +365,11 @@ impl Cells {
         reply: Reply,
         readable: Readable<'_>,
     ) -> Executed {
+        if primary.lacks_journal()
+            && let Some(key) = self.cold_journal(partition, primary, readable)
+        {
+            return Executed::Cold(key, reply);
+        }
         if operation.action.writes() {
             primary.prefetch_pending();
             // For an open moment, the publication reads the record that it replaces.
@@ -387,6 +405,50 @@ impl Cells {
             self.cell(partition).unlocked.notify_waiters();
         }
         executed
+    }
+
+    /// Returns the key of the journal, if a serving primary would wait for it under its lock.
+    #[cold]
+    fn cold_journal(
+        &self,
+        partition: Partition,
+        primary: &PrimaryState,
+        readable: Readable<'_>,
+    ) -> Option<Bytes> {
+        let engine = &self.shared.engine;
+        let key = journal_key(partition);
+        let is_unloaded = match readable {
+            Readable::Cache => true,
+            Readable::Loaded(loaded) => engine.read_loaded(&key, loaded).is_none(),
+            _ => false,
+        };
+        (is_unloaded && primary.phase() == Phase::Serving && engine.is_cold(&key)).then_some(key)
+    }
+
+    /// Runs `act` under the lock of a partition, if this node is its primary. Loads the journal without that
+    /// lock if the primary has yet to read it. Blocks.
+    pub(super) fn with_journal<T>(
+        self: &Arc<Self>,
+        partition: Partition,
+        act: impl FnOnce(&mut PrimaryState) -> Option<T>,
+    ) -> Option<T> {
+        let waiting = self.with_role(partition, |role| match role {
+            Role::Primary(primary)
+                if primary.lacks_journal()
+                    && let Some(key) = self.cold_journal(partition, primary, Readable::Cache) =>
+            {
+                Err((key, act))
+            }
+            Role::Primary(primary) => Ok(act(primary)),
+            _ => Ok(None),
+        });
+        waiting.unwrap_or_else(|(key, act)| {
+            self.shared.engine.load_to_cache([&key[..]], &mut Loaded::default());
+            self.with_role(
+                partition,
+                |role| if let Role::Primary(primary) = role { act(primary) } else { None },
+            )
+        })
     }
 
     /// Returns whether writes have to wait at this instant, in all partitions.
@@ -493,8 +555,7 @@ impl Cells {
         (roots, readable): (&[Bytes], Readable<'_>),
         reply: Reply,
     ) -> Option<Swept> {
-        self.with_role(partition, |role| {
-            let Role::Primary(primary) = role else { return None };
+        self.with_journal(partition, |primary| {
             let (here, now) = self.surroundings(partition);
             primary.sweep(&Here { readable, ..here }, &now, partition, roots, reply)
         })
@@ -508,8 +569,7 @@ impl Cells {
         keys: &[KeyInfo],
         reply: Reply,
     ) -> Option<usize> {
-        self.with_role(partition, |role| {
-            let Role::Primary(primary) = role else { return None };
+        self.with_journal(partition, |primary| {
             let (here, now) = self.surroundings(partition);
             primary.expire((&here, &now), partition, keys, reply)
         })
@@ -531,23 +591,11 @@ impl Cells {
     /// Returns the transactions over several partitions that this node has to finish as the partition's
     /// primary.
     pub(super) fn unfinished(self: &Arc<Self>, partition: Partition) -> Vec<(TransactionId, Unfinished)> {
-        let look = |is_loaded: bool| {
-            self.with_role(partition, |role| match role {
-                Role::Primary(primary) if primary.lacks_journal() && !is_loaded => None,
-                Role::Primary(primary) if primary.has_transactions() => {
-                    let (here, now) = self.surroundings(partition);
-                    Some(primary.unfinished(&here, &now, partition))
-                }
-                _ => Some(Vec::new()),
-            })
-        };
-        look(false).unwrap_or_else(|| {
-            let (engine, key) = (&self.shared.engine, journal_key(partition));
-            if engine.is_cold(&key) {
-                engine.load_to_cache([&key[..]], &mut Loaded::default());
-            }
-            look(true).unwrap_or_default()
-        })
+        let unfinished = self.with_journal(partition, |primary| {
+            let (here, now) = primary.has_transactions().then(|| self.surroundings(partition))?;
+            Some(primary.unfinished(&here, &now, partition))
+        });
+        unfinished.unwrap_or_default()
     }
 
     /// Returns the transactions whose writes in a partition may be acknowledged and are not published;
@@ -559,8 +607,7 @@ impl Cells {
         self: &Arc<Self>,
         partition: Partition,
     ) -> Option<Result<Vec<TransactionId>, Failure>> {
-        let open = self.with_role(partition, |role| {
-            let Role::Primary(primary) = role else { return None };
+        let open = self.with_journal(partition, |primary| {
             let (here, now) = self.surroundings(partition);
             primary.open_shares(&here, &now, partition)
         })?;
@@ -578,8 +625,7 @@ impl Cells {
         partition: Partition,
         then: impl FnOnce(&mut PrimaryState, &Cut),
     ) -> Option<Cut> {
-        self.with_role(partition, |role| {
-            let Role::Primary(primary) = role else { return None };
+        self.with_journal(partition, |primary| {
             let (here, now) = self.surroundings(partition);
             primary.cut(&here, &now, partition).inspect(|cut| then(primary, cut))
         })

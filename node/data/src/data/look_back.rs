@@ -28,6 +28,7 @@ use tokio::sync::{Semaphore, oneshot};
 use self::returned::{Returned, as_registered, registration_between};
 use super::numbers::{self, read_metadata};
 use super::shared::Shared;
+use super::survey::tree_in;
 use crate::api::{KeyHistory, KeyVersion};
 use crate::cluster::events::Severity;
 use crate::cluster::state::{ClusterState, Replica, ReplicaRole};
@@ -161,8 +162,8 @@ pub struct LookBack {
     inheritances: Semaphore,
     /// Walks that have a next page, newest first, each with the monotonic time of its last page.
     walks: Mutex<VecDeque<(u64, ChangedWalk)>>,
-    /// The former records that were sorted ahead for them.
-    spools: Arc<Spools>,
+    /// The former records that were sorted ahead for them, and for inheritances.
+    pub(super) spools: Arc<Spools>,
     /// [`HistoryStatus::given_up_bytes`](caskade_engine::history::HistoryStatus::given_up_bytes) that was
     /// reported.
     reported_bytes: Mutex<u64>,
@@ -193,7 +194,7 @@ impl LookBack {
             lookups: Semaphore::new(LOOKUPS_MAX),
             inheritances: Semaphore::new(LOOKUPS_MAX),
             walks: Mutex::default(),
-            spools: Arc::default(),
+            spools: Arc::new(Spools::new(tree_in)),
             reported_bytes: Mutex::default(),
             configured: Mutex::default(),
             without_history: Mutex::default(),

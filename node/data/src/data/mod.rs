@@ -56,6 +56,7 @@ mod route;
 mod serve;
 mod shared;
 mod store;
+mod survey;
 mod sweeper;
 mod tasks;
 mod tool_tasks;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use caskade_engine::Record;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
-use caskade_engine::spaces::{Database, Space, space_of};
+use caskade_engine::spaces::{Database, Space, is_receipt, space_of};
 use futures::future::join_all;
 use parking_lot::Mutex;
 
@@ -239,12 +239,18 @@ impl Numberings {
 /// Returns whether a partition may have the receipt of an unconfirmed pop from this stored database. Blocks.
 fn has_pop(engine: &Store, partition: Partition, stored: Database) -> bool {
     let is_open = |record: &Record| returns_to(record).is_some_and(|it| space_of(&it) == Space::Keys(stored));
+    let may_be_open =
+        |key: &[u8]| engine.read(key).map_or(true, |found| found.is_some_and(|it| is_open(&it)));
     let mut next = Some(0);
     while let Some(from) = next {
-        match engine.space_page(partition, Space::Other, from, POPS_STEP, is_open) {
-            Ok(page) if page.keys.is_empty() => next = page.next,
-            _ => return true,
+        // By name, because each hash may have an alarm in this space.
+        let Ok(page) = engine.space_page_by_flags(partition, Space::Other, from, POPS_STEP, None) else {
+            return true;
+        };
+        if page.keys.iter().any(|it| is_receipt(&it.key) && may_be_open(&it.key)) {
+            return true;
         }
+        next = page.next;
     }
     false
 }

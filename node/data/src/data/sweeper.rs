@@ -3,11 +3,12 @@
 //!
 //! Any write may replace a head without reading it. So a partition gets a *pass* through its anchors after it
 //! was written or one of its stages has ended, and none while it is idle. A pass reads only the anchors that
-//! are new, or whose [owners] have changed. The first one of a term follows a [survey]. A node without
-//! collections starts no task.
+//! are new, or whose [owners] have changed. If many of these are cold, as in a new term or after a wave of
+//! expiries, the passes leave them to [surveys]. A node without collections starts no task.
 
 mod owners;
-mod survey;
+mod pace;
+mod surveys;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,9 +22,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::owners::Owners;
-use self::survey::Survey;
+use self::pace::{PAUSE_US_MIN, ROOT_PAUSE_US, STEP_ROOTS, pause_of_freeing_us};
+use self::surveys::Surveys;
 use super::cells::{Cells, Reply, Role};
 use super::execute::Readable;
+use super::survey::Survey;
 use crate::api::backlog::{Backlog, Job};
 use crate::exchange::AnswerSender;
 use crate::host::blocking;
@@ -31,24 +34,12 @@ use crate::id::Partition;
 use crate::kv::{Failure, Outcome};
 use crate::partition::{Phase, Swept, version};
 
-/// Anchors and scraps that one step judges.
-const STEP_ROOTS: usize = 64;
-/// Those that it looks up in memory.
+/// Roots that one step looks up in memory.
 const LISTED_ROOTS: usize = 256;
 /// Bytes of records after which one load takes no further one.
 const LOAD_BYTES_MAX: u64 = 1 << 20;
 /// Page numbers whose pause equals that of an anchor which is passed over: at most 50,000 a second.
 const PROBES_PER_PASSED: usize = 20;
-/// Pause for each root that was judged, in microseconds: a busy node judges at most 5,000 a second.
-const ROOT_PAUSE_US: u64 = 200;
-/// Pause for each removed record, in microseconds: at most 50,000 pages a second are freed.
-const RECORD_PAUSE_US: u64 = 20;
-/// Pause for each page number that was looked up, in microseconds.
-const PROBE_PAUSE_US: u64 = 1;
-/// Pause for each stretch that a survey has read, in microseconds: it takes about a third of a cloud volume.
-const STRETCH_PAUSE_US: u64 = 4_000;
-/// Shortest pause, in microseconds. Shorter ones are added up.
-const PAUSE_US_MIN: u64 = 5_000;
 /// Age of a pass from which on its steps that free pages cost no pause: clients may make garbage faster than
 /// these rates (R27).
 const LATE_MS: u64 = 60_000;
@@ -88,8 +79,7 @@ pub(super) struct Sweeper {
     needs: Mutex<Vec<Need>>,
     /// The unfinished passes, which take turns.
     passes: Mutex<VecDeque<Pass>>,
-    /// Those of the partitions without notes, until a survey takes them.
-    first_passes: Mutex<Vec<Pass>>,
+    surveys: Surveys,
     is_running: AtomicBool,
     owners: Owners,
 }
@@ -98,8 +88,8 @@ impl Sweeper {
     /// Creates the sweeper of a node that has made no pass.
     pub(super) fn new(cells: &Arc<Cells>) -> Arc<Self> {
         let needs = Mutex::new(all_partitions().map(|_| Need::Due).collect());
-        let (passes, first_passes, is_running, owners) = Default::default();
-        Arc::new(Self { cells: Arc::clone(cells), needs, passes, first_passes, is_running, owners })
+        let (passes, surveys, is_running, owners) = Default::default();
+        Arc::new(Self { cells: Arc::clone(cells), needs, passes, surveys, is_running, owners })
     }
 
     /// Begins the passes that are due, and a task for them unless one runs.
@@ -124,13 +114,12 @@ impl Sweeper {
                 due.push(pass);
             }
         }
-        // At one time, so that one survey has all of them.
-        let (first, later): (Vec<Pass>, Vec<Pass>) =
-            due.into_iter().partition(|it| self.owners.is_new(it.partition));
-        self.first_passes.lock().extend(first);
-        self.passes.lock().extend(later);
+        if due.iter().filter(|pass| self.owners.is_new(pass.partition)).count() > 0 {
+            self.surveys.ask_for_one();
+        }
+        self.passes.lock().extend(due);
         shared.backlogs.note(Job::Sweep, self.backlog(began_ms));
-        let has_work = !self.passes.lock().is_empty() || !self.first_passes.lock().is_empty();
+        let has_work = !self.passes.lock().is_empty();
         if has_work && !self.is_running.swap(true, Ordering::AcqRel) {
             shared.host.spawn(Arc::clone(self).run());
         }
@@ -141,10 +130,11 @@ impl Sweeper {
         self.is_running.load(Ordering::Acquire)
     }
 
-    /// Returns the number of unfinished passes, and the age of the oldest.
+    /// Returns the number of unfinished passes and surveys, and the age of the oldest.
     fn backlog(&self, now_ms: u64) -> Backlog {
         let mut backlog = Backlog::default();
-        for need in self.needs.lock().iter() {
+        let survey = self.surveys.running_since_ms().map(Need::InPass);
+        for need in self.needs.lock().iter().chain(&survey) {
             if let Need::InPass(began_ms) = need {
                 backlog.amount += 1;
                 backlog.age_ms = backlog.age_ms.max(now_ms.saturating_sub(*began_ms));
@@ -165,18 +155,14 @@ impl Sweeper {
 
     async fn run(self: Arc<Self>) {
         let (next, mut pause_us) = (|| self.passes.lock().pop_front(), 0);
-        // With the passes that wait for it. The others go on between its steps.
-        let mut survey: Option<(Survey, Vec<Pass>)> = None;
+        // The passes go on between its steps.
+        let mut survey: Option<Survey> = None;
         loop {
-            survey = survey.or_else(|| self.begin_survey());
-            if let Some((running, waiting)) = &mut survey {
-                match blocking(|| running.step(&self.cells.shared.engine, &self.owners)) {
-                    Some(0) => pause_us += RECORD_PAUSE_US,
-                    Some(_) => pause_us += STRETCH_PAUSE_US,
-                    None => {
-                        self.passes.lock().extend(std::mem::take(waiting));
-                        survey = None;
-                    }
+            survey = survey.or_else(|| self.surveys.begin(&self.cells, &self.owners));
+            if let Some(running) = &mut survey {
+                match self.surveys.step((&self.cells, &self.owners), running).await {
+                    Some(step_us) => pause_us += step_us,
+                    None => survey = None,
                 }
             }
             match next() {
@@ -189,20 +175,6 @@ impl Sweeper {
             }
         }
         self.is_running.store(false, Ordering::Release);
-    }
-
-    /// Begins a survey for the partitions that are new to this node, if that pays, and takes their passes.
-    fn begin_survey(&self) -> Option<(Survey, Vec<Pass>)> {
-        let new: Vec<Pass> = std::mem::take(&mut *self.first_passes.lock());
-        let partitions = Vec::from_iter(new.iter().map(|pass| pass.partition));
-        let survey = partitions
-            .first()
-            .and_then(|_| blocking(|| Survey::begin(&self.cells.shared.engine, &partitions)));
-        let Some(survey) = survey else {
-            self.passes.lock().extend(new);
-            return None;
-        };
-        Some((survey, new))
     }
 
     /// Does one step of a pass. Returns the pause that this costs, in microseconds.
@@ -218,9 +190,7 @@ impl Sweeper {
         if is_late && swept.records > 0 {
             return 0;
         }
-        swept.roots.max(1) as u64 * ROOT_PAUSE_US
-            + swept.records as u64 * RECORD_PAUSE_US
-            + swept.probes as u64 * PROBE_PAUSE_US
+        swept.roots.max(1) as u64 * ROOT_PAUSE_US + pause_of_freeing_us(&swept)
     }
 
     /// Sweeps the next roots of a pass, and waits until that is published. Returns whether more follow.
@@ -232,6 +202,7 @@ impl Sweeper {
             next = Some(*first_left);
             unknown.truncate(STEP_ROOTS);
         }
+        pass.is_whole &= self.surveys.leave_cold(engine, partition, &mut unknown) == 0;
         let passed =
             listed.partition_point(|root| next.is_none_or(|next| root.position < next)) - unknown.len();
         let judged = if unknown.is_empty() {

@@ -139,6 +139,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         let mut saw_pending = false;
         let found = match self.newest_entry(node, &once.key, &mut saw_pending) {
+            Err(Stopped::Cold(key)) => return Err(Stopped::Cold(key)),
             // A damaged receipt of an earlier request must not keep clients from their keys.
             Err(_) if matches!(once.purpose, Purpose::Execute { is_repeat: false, .. }) => None,
             found => found?,

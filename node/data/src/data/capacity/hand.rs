@@ -115,9 +115,9 @@ impl Hand {
         let keys = cells.shared.engine.keys_of(self.partition, Space::Keys(database), chosen);
         let victim = |(key, entry): (Option<KeyInfo>, &LiveEntry)| Some(Victim::of(key?, entry.bytes));
         let victims = Vec::from_iter(keys.into_iter().zip(chosen).filter_map(victim));
-        with_serving(cells, self.partition, |primary| {
+        cells.with_journal(self.partition, |primary| {
             let (here, now) = cells.surroundings(self.partition);
             primary.evict((&here, &now), self.partition, &victims, Reply::Nobody)
-        })?
+        })
     }
 }

@@ -73,6 +73,7 @@ impl Capacity {
             for partition in all_partitions() {
                 with_serving(&self.cells, partition, |primary| primary.track(&[]));
             }
+            self.steward.forget_counts();
         }
         self.start_rounds_if_due();
     }

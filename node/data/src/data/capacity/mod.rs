@@ -6,6 +6,7 @@
 //! Without a limit none of this runs.
 
 mod budget;
+mod first_count;
 mod hand;
 mod ladder;
 mod limits;

@@ -7,14 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use caskade_engine::Record;
-use caskade_engine::replicated::{LiveEntry, Store};
 use caskade_engine::slots::all_partitions;
-use caskade_engine::spaces::{Database, Space, space_of, tree_of};
+use caskade_engine::spaces::{Database, Space};
 use parking_lot::Mutex;
 
 use super::budget::{ceiling_of, share};
+use super::first_count::FirstCounts;
 use super::hand::{Hand, with_serving};
 use super::ladder::{Growth, Ladder};
 use super::message::{Holding, Report, Round};
@@ -23,14 +21,11 @@ use crate::data::clean::whole_copies;
 use crate::data::shared::Accounts;
 use crate::host::blocking;
 use crate::id::Partition;
-use crate::kv::collection::Anchor;
 use crate::mutation::{Mutation, planted};
-use crate::partition::{Census, Gate, OLDEST, READ, Rank, Unseen};
+use crate::partition::{Census, OLDEST, READ, Rank, Unseen};
 
 /// Time after which a round begins no further step of its evictions, and the same for reading anchors.
 const STEWARD_MS_MAX: u64 = 50;
-/// Anchors and scraps of one step.
-const STEP_ROOTS: usize = 64;
 /// Time for which a new primary watches the use of its keys before it evicts one without a seen use.
 const WATCH_MS: u64 = 1_000;
 
@@ -49,6 +44,7 @@ struct State {
     /// Number of the last report.
     reported: u64,
     tended: BTreeMap<Database, Tended>,
+    first_counts: FirstCounts,
 }
 
 /// The performer of the rounds on one node.
@@ -84,11 +80,18 @@ impl Steward {
             if round.after == state.reported {
                 self.follow_grants(&accounts, round, &mut state.tended);
             }
-            let mut report = self.count(&accounts, &mut state.tended);
+            let mut report = self.count(&accounts, &mut state);
             self.rank(&mut report, &mut state.tended);
             state.reported += 1;
             Some(Report { number: state.reported, ..report })
         })
+    }
+
+    /// Frees the memory of unfinished counts, after the last limit was removed.
+    pub(super) fn forget_counts(&self) {
+        if let Some(mut state) = self.state.try_lock() {
+            state.first_counts = FirstCounts::default();
+        }
     }
 
     fn follow_grants(&self, accounts: &Accounts, round: &Round, tended: &mut BTreeMap<Database, Tended>) {
@@ -135,7 +138,7 @@ impl Steward {
         }
     }
 
-    fn count(&self, accounts: &Accounts, tended: &mut BTreeMap<Database, Tended>) -> Report {
+    fn count(&self, accounts: &Accounts, State { tended, first_counts, .. }: &mut State) -> Report {
         let (shared, mut report) = (&self.cells.shared, Report::default());
         for (database, account) in &accounts.all {
             let mut balance = account.balance.lock();
@@ -153,20 +156,22 @@ impl Steward {
         let until_ms = began_ms + STEWARD_MS_MAX;
         // Writes may wait meanwhile, and must not time out.
         let watched_ms = began_ms + WATCH_MS.min(shared.live.request_timeout_ms() / 4);
+        let is_in_time = || shared.host.monotonic_ms() < until_ms;
         for partition in all_partitions().filter(|it| view.primaries[usize::from(*it)] == Some(shared.node)) {
             let is_whole = whole_copies(&view.state, partition).is_some();
+            let mut goes_on = true;
             while let Some(Some((term, from))) = with_serving(&self.cells, partition, |primary| {
-                let unread = primary.track(&databases).filter(|_| shared.host.monotonic_ms() < until_ms);
+                let unread = primary.track(&databases).filter(|_| goes_on && is_in_time());
                 if unread.is_none() {
                     self.add((&mut report, tended), accounts, (partition, is_whole), watched_ms, primary);
                 }
                 Some(primary.term()).zip(unread)
             }) {
-                let (owners, next) = self.read_owners(partition, from);
-                let note = |it: &mut PrimaryState| it.note_owners(&shared.allowances, &owners, (from, next));
-                self.cells.with_primary(partition, term, note);
+                goes_on = first_counts.walk(&self.cells, (partition, term), from);
             }
         }
+        let until_ms = shared.host.monotonic_ms() + STEWARD_MS_MAX;
+        first_counts.survey(&self.cells, || shared.host.monotonic_ms() < until_ms);
         report
     }
 
@@ -199,31 +204,4 @@ impl Steward {
         let tombstones = shared.engine.partition_stats(partition).tombstones;
         report.held_tombstones += primary.held_tombstones(tombstones, is_whole);
     }
-
-    /// Returns the keys of limited databases that own the next anchors, and the position after these. The
-    /// pages of a damaged key count from its next write on.
-    fn read_owners(&self, partition: Partition, from: u64) -> (Vec<Record>, Option<u64>) {
-        let shared = &self.cells.shared;
-        let (roots, next) = shared.engine.live_entries(partition, Space::Roots, from, STEP_ROOTS);
-        let owner = |root: Record| match tree_of(&root.key)? {
-            (_, None) => Some(Anchor::decode(&root.value?)?.owner),
-            (_, Some(_)) => None,
-        };
-        let is_limited =
-            |key: &Bytes| matches!(space_of(key), Space::Keys(it) if shared.allowances.policy(it).is_some());
-        let owners = read_entries(&shared.engine, partition, &roots).into_iter().filter_map(owner);
-        (owners.filter(is_limited).filter_map(|key| shared.engine.read(&key).ok()?).collect(), next)
-    }
-}
-
-/// Returns the records of those entries that are neither damaged nor replaced. Blocks.
-fn read_entries(engine: &Store, partition: Partition, entries: &[LiveEntry]) -> Vec<Record> {
-    let mut positions = Vec::from_iter(entries.iter().map(|entry| entry.position));
-    positions.dedup();
-    let alone = |entry: &LiveEntry| engine.read_version(partition, entry.position, entry.version).ok()?;
-    let mut records = engine
-        .read_positions(partition, &positions)
-        .unwrap_or_else(|_| entries.iter().filter_map(alone).collect());
-    records.retain(|record| entries.iter().any(|entry| entry.version == record.version));
-    records
 }

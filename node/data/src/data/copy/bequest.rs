@@ -10,14 +10,15 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_engine::inheritance::{Extent, FormerRecord, Offered, Start};
-use caskade_engine::replicated::Store;
+use caskade_engine::inheritance::{Extent, FormerRecord, Missing, MissingStep, Offered, Start};
 use caskade_engine::{ReadError, Version};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::file_pass::TURNS_PER_STEP;
 use super::reconciler::Reconciler;
 use super::transfer::{CopyError, RETRY_PAUSE, Transfer, unexpected};
+use crate::cluster::state::ReplicaRole;
 use crate::data::message::{BULK_BYTES, BulkAction, BulkAnswer, InheritStep};
 use crate::id::{Epoch, NodeId, Partition, Term};
 use crate::partition::{Phase, version};
@@ -222,24 +223,57 @@ impl Reconciler {
         &self,
         transfer: Transfer,
         offered: &Offered,
-        mut missing: &[u32],
+        indices: &[u32],
     ) -> Result<bool, CopyError> {
-        while !missing.is_empty() {
-            let batch = self.look_back.read(|engine| read_batch(engine, offered, missing)).await;
-            let batch = match batch {
-                Ok(batch) if batch.is_empty() => return Ok(false),
-                Ok(batch) => batch,
+        let Transfer { partition, node, .. } = transfer;
+        let Some(mut missing) = Missing::new(partition, offered, indices) else { return Ok(false) };
+        let expected = if self.pace.suits_passes() { self.passed_with(transfer) } else { Vec::new() };
+        loop {
+            let restores = self.pace.restores(partition);
+            let sorted = (&expected[..], TURNS_PER_STEP * self.pace.turn_bytes(restores));
+            let spools = &*self.look_back.spools;
+            let step =
+                self.look_back.read(|engine| missing.step((engine, spools), sorted, BULK_BYTES as u64));
+            let batch = match step.await {
+                Ok(MissingStep::Records(batch)) if batch.is_empty() => return Ok(true),
+                Ok(MissingStep::Records(batch)) => batch,
+                Ok(MissingStep::Sorted(bytes)) => {
+                    self.tasks.note_reading();
+                    self.pace.wait_for_budget(restores, bytes).await;
+                    self.check_wanted(transfer)?;
+                    continue;
+                }
+                Ok(MissingStep::Outdated) => return Ok(false),
                 Err(ReadError::Io(error)) if error.source.kind() == ErrorKind::NotFound => return Ok(false),
                 Err(error) => return Err(unreadable(&error)),
             };
-            missing = missing.get(batch.len()..).unwrap_or_default();
             let bytes = batch.iter().map(|former| former.record.stored_bytes()).sum();
-            self.pace.wait(transfer.partition, transfer.node, bytes).await?;
+            self.pace.wait(partition, node, bytes).await?;
             let split = |former: FormerRecord| (former.record, (former.written_ms, former.ended_ms));
             let (records, times_ms) = batch.into_iter().map(split).unzip();
             self.store(transfer, InheritStep::Add { records, times_ms }).await?;
         }
-        Ok(true)
+    }
+
+    /// Checks that a transfer is neither paused nor over, while it sends no message that would show this.
+    fn check_wanted(&self, Transfer { partition, term, node, .. }: Transfer) -> Result<(), CopyError> {
+        let state = self.shared.state();
+        let heir = state.partition(partition).filter(|it| it.term == term).and_then(|it| it.replica(node));
+        heir.filter(|heir| heir.role != ReplicaRole::Away).ok_or(CopyError::Void)?;
+        if self.pace.is_paused(partition, node) { Err(CopyError::Paused) } else { Ok(()) }
+    }
+
+    /// Returns the partitions whose histories this node is likely to pass on along with that of a transfer:
+    /// those with the same primary, in which another copy has the role of its heir.
+    fn passed_with(&self, Transfer { partition, node, .. }: Transfer) -> Vec<Partition> {
+        let state = self.shared.state();
+        let role = state.partition(partition).and_then(|entry| entry.replica(node)).map(|heir| heir.role);
+        let is_alike = |other: &Partition| {
+            let mut replicas = state.partition(*other).into_iter().flat_map(|entry| &entry.replicas);
+            state.primary(*other) == state.primary(partition)
+                && replicas.any(|replica| replica.node != self.shared.node && Some(replica.role) == role)
+        };
+        state.replicas_on(self.shared.node).map(|(other, _)| other).filter(is_alike).collect()
     }
 
     async fn store(&self, transfer: Transfer, step: InheritStep) -> Result<(), CopyError> {
@@ -252,20 +286,6 @@ impl Reconciler {
     async fn step(&self, transfer: Transfer, step: InheritStep) -> Result<BulkAnswer, CopyError> {
         self.transfers.bulk(transfer, BulkAction::Inherit(step)).await
     }
-}
-
-/// Reads the first of these offered records, as many as one message takes.
-fn read_batch(engine: &Store, offered: &Offered, indices: &[u32]) -> Result<Vec<FormerRecord>, ReadError> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    for &index in indices {
-        let Some(former) = engine.read_offered(offered, index as usize)? else { break };
-        bytes += former.record.stored_bytes() as usize;
-        batch.push(former);
-        if bytes >= BULK_BYTES {
-            break;
-        }
-    }
-    Ok(batch)
 }
 
 fn unreadable(error: &ReadError) -> CopyError {

@@ -29,7 +29,7 @@ const UNANSWERED_BYTES_MAX: u32 = 8 << 20;
 /// Bytes that the smallest message counts in that bound.
 const MESSAGE_BYTES_MIN: u64 = 16 << 10;
 /// Number of turns whose bytes one step reads.
-const TURNS_PER_STEP: u64 = 4;
+pub(super) const TURNS_PER_STEP: u64 = 4;
 
 /// The end of a pass for one copy.
 #[derive(Debug, Default)]

@@ -29,10 +29,11 @@ impl LookBack {
         version: Version,
         pages: Vec<(u64, u64)>,
     ) -> Result<Vec<Option<Bytes>>, Failure> {
+        let spools = Arc::clone(&self.spools);
         self.look_up(move |shared| {
             let keys: Vec<Bytes> =
                 pages.iter().map(|(number, _)| page_key(partition, id, *number).into()).collect();
-            shared.engine.read_near((partition, &keys), version, ANSWER_BYTES, |index, page| {
+            shared.engine.read_near_in(&spools, (partition, &keys), version, ANSWER_BYTES, |index, page| {
                 pages.get(index).is_some_and(|(_, checksum)| Pointer::has_checksum(page, *checksum))
             })
         })

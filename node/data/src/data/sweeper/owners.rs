@@ -31,6 +31,14 @@ impl Owners {
         !all.contains_key(&partition) && all.insert(partition, BTreeMap::new()).is_none()
     }
 
+    /// Returns whether a root is an anchor with a note that still holds.
+    pub(super) fn holds(&self, engine: &Store, partition: Partition, root: &LiveEntry) -> bool {
+        let note = self.0.lock().get(&partition).and_then(|notes| notes.get(&root.position).copied());
+        note.is_some_and(|(version, head)| {
+            version == root.version && engine.has_version(partition, head.0, head.1)
+        })
+    }
+
     /// Drops the notes that no longer hold between two positions, where the partition has the `listed` roots.
     /// Returns the positions of the roots without a note.
     pub(super) fn forget_changed(

@@ -3,11 +3,11 @@
 //! Invariant: a write counts from its admission on, and a removal from its publication on. So the count is an
 //! upper bound, whichever pending writes a failover loses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use caskade_engine::Record;
 use caskade_engine::spaces::Database;
 use caskade_engine::stats::SpaceStats;
+use caskade_engine::{Record, Version};
 
 use super::admit::records_of;
 use super::gate::Gate;
@@ -52,6 +52,29 @@ impl<A, W, D> Primary<A, W, D> {
         let present = owners.iter().filter(|owner| gate.has_version(&owner.key, owner.version));
         present.for_each(|owner| usage.note_found(owner));
         usage.unread_from = next;
+        usage.surveyed.take_if(|_| next.is_none());
+    }
+
+    /// Returns `true` once before a walk through the anchors. A survey may then note their owners.
+    pub(crate) fn begins_survey(&mut self) -> bool {
+        let usage = self.usage.as_mut().filter(|it| it.unread_from == Some(0) && it.surveyed.is_none());
+        usage.map(|usage| usage.surveyed.insert(BTreeSet::new())).is_some()
+    }
+
+    /// Notes the owner of the anchor with this version, which a survey has read without the lock.
+    pub(crate) fn note_surveyed(&mut self, gate: &dyn Gate, anchor: Version, owner: &Record) {
+        if let Some(usage) = &mut self.usage
+            && let Some(surveyed) = &mut usage.surveyed
+            && gate.has_version(&owner.key, owner.version)
+        {
+            surveyed.insert(anchor);
+            usage.note_found(owner);
+        }
+    }
+
+    /// Returns whether a survey has noted the owner of the anchor with this version.
+    pub(crate) fn is_surveyed(&self, anchor: Version) -> bool {
+        self.usage.as_ref().and_then(|usage| usage.surveyed.as_ref()).is_some_and(|it| it.contains(&anchor))
     }
 
     /// Counts a tracked database, given the store's figures of its keys.

@@ -4,12 +4,12 @@
 //! So the primary notes the pages of each head. Invariant: after one walk through the anchors, these notes
 //! are those of the published heads. They end with the term.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use caskade_engine::Record;
 use caskade_engine::replicated::position_of;
 use caskade_engine::spaces::{Database, Space, space_of};
+use caskade_engine::{Record, Version};
 
 use super::recency::{READ, Rank, Ranks, WRITTEN};
 use crate::kv::collection::bytes_in_pages;
@@ -67,6 +67,8 @@ pub(in crate::partition) struct Usage {
     pub(super) databases: BTreeMap<Database, Tracked>,
     /// Position of the next anchor whose owner may be missing from the notes; `None`: they are complete.
     pub(super) unread_from: Option<u64>,
+    /// Versions of the anchors whose owners a survey has noted ahead of that walk; `None` until it asks for one.
+    pub(super) surveyed: Option<BTreeSet<Version>>,
     /// Tombstones of the partition when it last had all its copies, or else at the first count of the term.
     pub(super) tombstones: Option<u64>,
 }
@@ -77,6 +79,7 @@ impl Usage {
         self.databases.retain(|database, _| databases.contains(database));
         if self.databases.len() < databases.len() {
             self.unread_from = (!planted(Mutation::ForgetPagesAtFailover)).then_some(0);
+            self.surveyed = None;
             for database in databases {
                 self.databases.entry(*database).or_default();
             }

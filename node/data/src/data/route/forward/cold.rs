@@ -11,7 +11,7 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::cold::Loaded;
 use caskade_engine::slots::partition_of;
-use caskade_engine::spaces::{page_key, tree_of};
+use caskade_engine::spaces::{Space, page_key, space_of, tree_of};
 use smallvec::{SmallVec, smallvec};
 
 use super::cold_queue::{Cold, Job, named_keys, needs_no_values};
@@ -80,8 +80,10 @@ impl Router {
                 _waiting: waiting,
             });
         }
-        // The other keys of the operation are likely to be as cold.
-        for key in std::iter::once(&key).chain(named_keys(&operation).filter(|other| **other != key)) {
+        // The other keys of the operation are likely to be as cold. A receipt or a journal says nothing about
+        // them, and the operation may not need them.
+        let others = named_keys(&operation).filter(|other| **other != key && space_of(&key) != Space::Other);
+        for key in std::iter::once(&key).chain(others) {
             bytes += self.shared.engine.record_bytes(key);
             keys.push(key.clone());
             if bytes >= AHEAD_BYTES_MAX || keys.len() > KEYS_MAX {
