@@ -501,6 +501,13 @@ impl World {
         self.history_bytes_max = SMALL_HISTORY_BYTES_MAX;
     }
 
+    /// Lets the present and future nodes keep a history of any size for so many seconds.
+    pub(crate) fn keep_whole_histories(&mut self, seconds: u64) {
+        self.settings.history_keep_s = seconds;
+        self.history_bytes_max = u64::MAX;
+        self.keep_histories();
+    }
+
     /// Has each node that serves keep a history: a node applies this setting when it is ready for clients.
     pub fn keep_histories(&mut self) {
         let keep_ms = self.settings.history_keep_s * 1000;

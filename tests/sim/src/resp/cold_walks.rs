@@ -4,6 +4,7 @@
 //! order of [`CASES`] on one cluster, and each begins with empty caches. The lists of the jobs and of the
 //! commands come from the code, so a new one fails the test until it has a case.
 
+mod collections;
 mod jobs;
 mod walks;
 
@@ -27,8 +28,13 @@ use crate::run::{Failed, Report};
 
 const KEYS: usize = 8_000;
 const VALUE_BYTES: usize = 500;
+/// Hashes with pages.
+const HASHES: usize = 1_500;
 /// Keys for each read that a case may make on all nodes together.
 const KEYS_PER_READ: usize = 20;
+/// The same for those hashes. A request takes at most fifty, of which a node needs the half that it serves, and
+/// a case may pass through the files several times.
+const HASHES_PER_READ: usize = 2;
 /// Bytes for which the page cache of a node has room: a tenth of its data.
 const CACHEABLE_BYTES: u64 = 300 << 10;
 /// Rounds of the engine's thread after which it has freed all that it read ahead.
@@ -43,31 +49,41 @@ macro_rules! cases {
 }
 
 /// The jobs, the commands of nodes in upper case, and those of `caskctl`, each with the case that covers it.
-/// `export` copies as `backup` does, and `scan` is SCAN.
+/// `export` of a cluster copies as `backup` does, and `scan` is SCAN.
 const CASES: &[(&str, Course)] = cases! {
     "SCAN scan" => walks::scan,
     "SCAN" => walks::scan_by_type,
     "KEYS" => walks::keys,
-    "DBSIZE RANDOMKEY CASK.CLUSTER CASK.DATABASES verify" => walks::counts,
+    "DBSIZE RANDOMKEY CASK.CLUSTER CASK.DATABASES" => walks::counts,
+    "verify" => walks::digests,
     "CASK.RANGE CASK.PREFIX" => walks::range,
     "CASK.CHANGES CASK.MOMENT backup export" => walks::backup,
     "backup" => walks::later_backup,
     "backup" => walks::comparison_with_backup,
     "watch" => walks::watch,
     "bigkeys" => walks::largest_keys,
-    "scrub repair voters" => jobs::checks,
+    "scrub repair" => jobs::checks,
     "healing" => jobs::healing,
     "transactions merges hints tombstones history" => jobs::overwrites,
     "restore CASK.HISTORY" => walks::undo,
     "database" => walks::change_of_placement,
     "copies release" => jobs::join,
+    "copies history" => jobs::inheritance,
     "eviction" => jobs::eviction,
     "FLUSHDB FLUSHALL" => walks::flush,
     "expiry" => jobs::expiry,
-    "sweep" => jobs::sweep,
+    "transactions expiry" => jobs::failover,
 };
 
-/// The commands that walk no data of the nodes, with the reason.
+/// The same for collections with pages.
+const CASES_OF_HASHES: &[(&str, Course)] = cases! {
+    "sweep" => collections::sweep,
+    "eviction" => collections::first_count,
+    "restore sweep" => collections::undo,
+    "expiry sweep" => collections::expiry,
+};
+
+/// The commands and jobs that walk no data of the nodes, with the reason.
 const NO_WALKS: &[(&str, &str)] = &[
     ("get set del exists incr ttl expire mget mset key call shell bench", "the user names the keys"),
     ("health status nodes ring tasks events top doctor logs slowlog hotkeys debug ping", "they show figures"),
@@ -76,6 +92,7 @@ const NO_WALKS: &[(&str, &str)] = &[
         "they give orders, whose jobs have cases",
     ),
     ("playground cert hash-password completions man help store", "they ask no node"),
+    ("voters", "it changes the log of the topology"),
     ("SWAPDB", "it exchanges two numbers"),
     ("snapshot", "it links or copies whole files"),
     ("import", "it writes keys of another server, and reads them by name"),
@@ -130,14 +147,21 @@ impl ColdCluster {
 
     /// Empties the caches of all nodes, and counts their reads from now on.
     fn cool(&self) {
+        self.evict();
+        // The receipts are of the last seconds, whose writes the page cache keeps.
+        for store in jobs::stores(self) {
+            all_partitions().for_each(|it| drop(store.space_page(it, Space::Other, 0, KEYS, |_| false)));
+        }
+        self.reads.iter().for_each(|count| count.store(0, Ordering::Relaxed));
+    }
+
+    /// Empties the caches of all nodes, and goes on counting.
+    fn evict(&self) {
         for node in &self.scene.world().nodes {
             let Some(process) = &node.process else { continue };
             (0..FORGETTING_ROUNDS).for_each(|_| drop(process.machine.step(|| process.engine.run_once())));
             process.engine.set_cacheable_bytes(CACHEABLE_BYTES);
             node.disk.evict();
-            // Receipts are recent writes, which the page cache keeps.
-            all_partitions()
-                .for_each(|it| drop(process.engine.space_page(it, Space::Other, 0, KEYS, |_| false)));
             let (reads, plane) = (Arc::clone(&self.reads), Arc::downgrade(&process.node.plane));
             node.disk.watch_reads(move || {
                 let is_locked = plane.upgrade().is_some_and(|it| it.has_locked_partition());
@@ -145,7 +169,6 @@ impl ColdCluster {
                 reads[1].fetch_add(is_locked.into(), Ordering::Relaxed);
             });
         }
-        self.reads.iter().for_each(|count| count.store(0, Ordering::Relaxed));
     }
 
     /// Waits for a state, for at most a minute.
@@ -200,18 +223,21 @@ pub(crate) async fn run(mut rng: StdRng, is_together: bool, tools: Vec<String>) 
     let checks = async {
         let cluster = ColdCluster::form(&mut rng, &traces, is_together).await?;
         let jobs = Job::ALL.iter().map(|job| job.name().to_owned());
-        let listed = CASES.iter().map(|(names, _)| names).chain(NO_WALKS.iter().map(|(names, _)| names));
+        let listed = CASES.iter().chain(CASES_OF_HASHES).map(|(names, _)| names);
+        let listed = listed.chain(NO_WALKS.iter().map(|(names, _)| names));
         let listed = Vec::from_iter(listed.flat_map(|names| names.split(' ')));
         let all = jobs.chain(tools).chain(cluster.keyless_commands().await?);
         let unlisted = all.filter(|name| !listed.contains(&name.as_str()));
         let mut failures = Vec::from_iter(unlisted.map(|name| format!("{name} has no case")));
-        for (names, course) in CASES {
+        let of_strings = CASES.iter().map(|case| (case, KEYS, KEYS_PER_READ));
+        let of_hashes = CASES_OF_HASHES.iter().map(|case| (case, HASHES, HASHES_PER_READ));
+        for ((names, course), keys, keys_per_read) in of_strings.chain(of_hashes) {
             cluster.cool();
             failures.extend(course(&cluster).await.err().map(|why| format!("{names}: {why}")));
             let [reads, under_lock] = cluster.reads.each_ref().map(|count| count.load(Ordering::Relaxed));
-            let line = format!("{names}: {reads} reads for {KEYS} keys, {under_lock} under a lock");
+            let line = format!("{names}: {reads} reads for {keys} keys, {under_lock} under a lock");
             cluster.scene.world().note(&line);
-            failures.extend((reads as usize > KEYS / KEYS_PER_READ || under_lock > 0).then_some(line));
+            failures.extend((reads as usize > keys / keys_per_read || under_lock > 0).then_some(line));
         }
         demand(failures.is_empty(), || failures.join("; "))
     };

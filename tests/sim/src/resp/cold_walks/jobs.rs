@@ -1,8 +1,6 @@
 //! The background jobs of the nodes. Each case gives its jobs work for all keys, and waits until it is done.
 
 use caskade_engine::replicated::Store;
-use caskade_engine::slots::all_partitions;
-use caskade_engine::spaces::Space;
 
 use super::{ColdCluster, KEYS, VALUE_BYTES, texts};
 use crate::faults::Fault;
@@ -10,15 +8,12 @@ use crate::resp::former_bugs::cluster::sleep_ms;
 use crate::resp::reply::Reply;
 use crate::resp::stage::demand;
 
-/// Hashes that have pages.
-const HASHES: usize = 500;
-
-fn stores(cluster: &ColdCluster) -> Vec<Store> {
+pub(super) fn stores(cluster: &ColdCluster) -> Vec<Store> {
     let world = cluster.scene.world();
     world.nodes.iter().filter_map(|node| Some(node.process.as_ref()?.engine.clone())).collect()
 }
 
-fn sum(cluster: &ColdCluster, figure: impl Fn(&Store) -> u64) -> u64 {
+pub(super) fn sum(cluster: &ColdCluster, figure: impl Fn(&Store) -> u64) -> u64 {
     stores(cluster).iter().map(figure).sum()
 }
 
@@ -68,11 +63,56 @@ pub(super) async fn healing(cluster: &ColdCluster) -> Result<(), String> {
 pub(super) async fn join(cluster: &ColdCluster) -> Result<(), String> {
     let new = cluster.scene.join();
     cluster.scene.wait_whole().await?;
-    let node = cluster.scene.site.copies_of("key:0").1.into_iter().find(|node| ![0, new].contains(node));
-    let node = node.unwrap_or(1);
-    let store = cluster.scene.plane(node)?.engine().clone();
+    drain_one_before(cluster, new).await
+}
+
+/// Takes all copies from the fullest of the nodes before this one, except the first.
+async fn drain_one_before(cluster: &ColdCluster, end: usize) -> Result<(), String> {
+    let keys = |node: &usize| cluster.scene.plane(*node).map_or(0, |plane| plane.engine().client_keys());
+    let node = (1..end).max_by_key(keys).unwrap_or(1);
     cluster.scene.apply(&[Fault::Weight(node, 0)]);
-    cluster.until("the node has released its copies", || store.client_keys() == 0).await?;
+    cluster.until("the node has released its copies", || keys(&node) == 0).await?;
+    cluster.scene.wait_whole().await
+}
+
+/// Copies move while each key has a former value, and take their history along.
+pub(super) async fn inheritance(cluster: &ColdCluster) -> Result<(), String> {
+    let new = cluster.scene.join();
+    cluster.scene.wait_whole().await?;
+    super::walks::begin_history(cluster).await?;
+    cluster.write_all("EX 86400").await?;
+    sleep_ms(1_000).await;
+    cluster.cool();
+    let before = sum(cluster, Store::appended_bytes);
+    let moved = stores(cluster)[1..=new].iter().map(Store::client_keys).max().unwrap_or(0);
+    drain_one_before(cluster, new + 1).await?;
+    let bytes = sum(cluster, Store::appended_bytes) - before;
+    cluster.scene.world().keep_whole_histories(0);
+    let has_history = moved > 0 && bytes > 2 * moved * VALUE_BYTES as u64;
+    demand(has_history, || format!("the copies of {moved} keys have {bytes} bytes"))
+}
+
+/// Receipts and journals are cold when requests reach new primaries, and when the receipts expire.
+pub(super) async fn failover(cluster: &ColdCluster) -> Result<(), String> {
+    const WRITES: usize = 8;
+    let write = |key: usize| format!("MSET a:{key} 1 b:{key} 1; INCR c:{key}");
+    let node = cluster.scene.site.copies_of("key:0").1[0];
+    let entry = usize::from(node == 0);
+    let commands = Vec::from_iter((0..WRITES).map(write)).join(";");
+    cluster.scene.ask(entry, &commands).await?;
+    sleep_ms(1_000).await;
+    cluster.cool();
+    cluster.scene.ask(entry, &commands).await?;
+    sleep_ms(1_000).await;
+    cluster.evict();
+    cluster.scene.apply(&[Fault::PlannedStop(node)]);
+    for _ in 0..3 {
+        cluster.scene.ask(entry, &commands).await?;
+    }
+    let count = cluster.scene.ask(entry, "GET c:0").await?;
+    demand(texts(count.clone()) == ["5"], || format!("the counter is {count:?}"))?;
+    sleep_ms(30_000).await;
+    cluster.scene.apply(&[Fault::Kill(node), Fault::Restart(node)]);
     cluster.scene.wait_whole().await
 }
 
@@ -85,13 +125,14 @@ pub(super) async fn overwrites(cluster: &ColdCluster) -> Result<(), String> {
     // The reads of the clients' own commands do not count.
     cluster.cool();
     drop_tombstones(cluster).await?;
-    cluster.ask("CASK.CONFIG SET history_keep_s 2").await?;
+    cluster.scene.world().keep_whole_histories(2);
     sleep_ms(1_000).await;
     cluster.for_keys(KEYS / 8, |key| format!("SET key:{key} {key:0VALUE_BYTES$}")).await?;
     stores(cluster).iter().for_each(|store| drop(store.merge()));
     let is_trimmed = |store: &Store| store.history_removed_ms() > 0;
     cluster.until("a history is trimmed", || stores(cluster).iter().any(is_trimmed)).await?;
-    cluster.ask("CASK.CONFIG SET history_keep_s 0").await.map(drop)
+    cluster.scene.world().keep_whole_histories(0);
+    Ok(())
 }
 
 pub(super) async fn eviction(cluster: &ColdCluster) -> Result<(), String> {
@@ -114,19 +155,4 @@ pub(super) async fn expiry(cluster: &ColdCluster) -> Result<(), String> {
     demand(stored == 2 * KEYS as u64, || format!("the nodes have {stored} keys before any is due"))?;
     sleep_ms(20_000).await;
     cluster.until("all keys have expired", || sum(cluster, Store::client_keys) == 0).await
-}
-
-/// Writes beside unused hashes start passes, which must find the pages of a replaced one.
-pub(super) async fn sweep(cluster: &ColdCluster) -> Result<(), String> {
-    let fields = Vec::from_iter((0..60).map(|field| format!("{field} {field:0100}"))).join(" ");
-    cluster.for_keys(HASHES, |key| format!("HSET hash:{key} {fields}")).await?;
-    sleep_ms(20_000).await;
-    let anchors =
-        |store: &Store| all_partitions().map(|it| store.space_stats(it, Space::Roots).live_keys).sum();
-    demand(sum(cluster, anchors) == 2 * HASHES as u64, || "the hashes have no pages".to_owned())?;
-    cluster.cool();
-    cluster.for_keys(HASHES, |key| format!("SET small:{key} 1")).await?;
-    cluster.ask("SET hash:0 1").await?;
-    sleep_ms(20_000).await;
-    cluster.until("the pages are freed", || sum(cluster, anchors) < 2 * HASHES as u64).await
 }

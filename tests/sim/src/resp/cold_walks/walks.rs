@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use caskade_engine::slots::all_partitions;
-use caskade_engine::testing::{FileSystem as _, OpenMode};
 use caskade_transfer::args::{BackupCommand, Moment, UndoArgs, WatchArgs};
 use caskade_transfer::client::Addr;
 use caskade_transfer::exit::Exit;
@@ -52,9 +51,17 @@ pub(super) async fn keys(cluster: &ColdCluster) -> Result<(), String> {
     has_all(texts(cluster.ask("KEYS *").await?))
 }
 
-/// `caskctl verify` compares the digests.
+/// Asks each node for its digests, as `caskctl verify` does.
+pub(super) async fn digests(cluster: &ColdCluster) -> Result<(), String> {
+    for node in 0..3 {
+        let digests = texts(cluster.scene.ask(node, "CASK.DIGESTS").await?).concat();
+        demand(digests.contains("\"primary\","), || format!("node {node} answers {digests}"))?;
+    }
+    Ok(())
+}
+
 pub(super) async fn counts(cluster: &ColdCluster) -> Result<(), String> {
-    let commands = "RANDOMKEY; CASK.CLUSTER GETKEYSINSLOT 7 100; CASK.DATABASES; CASK.DIGESTS; DBSIZE";
+    let commands = "RANDOMKEY; CASK.CLUSTER GETKEYSINSLOT 7 100; CASK.DATABASES; DBSIZE";
     let size = cluster.ask(commands).await?;
     demand(size == Reply::Int(KEYS as i64), || format!("DBSIZE is {size:?}"))
 }
@@ -135,19 +142,38 @@ pub(super) async fn largest_keys(cluster: &ColdCluster) -> Result<(), String> {
     demand(found == Some(vec![b"key:77".to_vec()]), || format!("it finds {found:?}"))
 }
 
-/// A third of the keys was deleted, a third has other values, and as many were created.
-pub(super) async fn undo(cluster: &ColdCluster) -> Result<(), String> {
+/// Lets the nodes keep a history, and returns a time in it.
+pub(super) async fn begin_history(cluster: &ColdCluster) -> Result<Moment, String> {
+    // The first connection to a process applies the settings with which it was started.
+    let nodes = cluster.scene.world().nodes.len();
+    for node in 0..nodes {
+        cluster.scene.ask(node, "PING").await?;
+    }
+    cluster.scene.world().keep_whole_histories(3600);
+    sleep_ms(2_000).await;
+    let time = texts(cluster.ask("TIME").await?);
+    let seconds: u64 = time.first().and_then(|it| it.parse().ok()).ok_or(format!("TIME is {time:?}"))?;
+    sleep_ms(1_000).await;
+    Ok(Moment::Time { ms: seconds * 1_000, has_zone: true })
+}
+
+pub(super) async fn set_back(cluster: &ColdCluster, at: Moment) -> Result<(), String> {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
         args: UndoArgs,
     }
-    cluster.ask("CASK.CONFIG SET history_keep_s 3600").await?;
-    sleep_ms(2_000).await;
     let addr = Addr::of(cluster.scene.site.target(0)).await;
-    let time = texts(cluster.ask("TIME").await?);
-    let seconds: u64 = time.first().and_then(|it| it.parse().ok()).ok_or(format!("TIME is {time:?}"))?;
-    sleep_ms(1_000).await;
+    let line = Line::try_parse_from(["restore", "--prefix=", "--at=1s", "--yes", "--rate=full"]);
+    let args = UndoArgs { at, ..line.map_err(|error| error.to_string())?.args };
+    let exit =
+        Box::pin(undo::restore(&addr, args, &mut Output::unseen())).await.map_err(|it| format!("{it:#}"));
+    demand(exit == Ok(Exit::Done), || format!("restore ends with {exit:?}"))
+}
+
+/// A third of the keys was deleted, a third has other values, and as many were created.
+pub(super) async fn undo(cluster: &ColdCluster) -> Result<(), String> {
+    let at = begin_history(cluster).await?;
     let harm = |key: usize| match key % 3 {
         0 => format!("DEL key:{key}"),
         1 => format!("SET key:{key} {:0VALUE_BYTES$}", key + 1),
@@ -156,32 +182,12 @@ pub(super) async fn undo(cluster: &ColdCluster) -> Result<(), String> {
     cluster.for_keys(KEYS, harm).await?;
     sleep_ms(1_000).await;
     cluster.cool();
-    warm_hints(cluster).map_err(|error| error.to_string())?;
-    let line = Line::try_parse_from(["restore", "--prefix=", "--at=1s", "--yes", "--rate=full"]);
-    let at = Moment::Time { ms: seconds * 1_000, has_zone: true };
-    let args = UndoArgs { at, ..line.map_err(|error| error.to_string())?.args };
-    let exit =
-        Box::pin(undo::restore(&addr, args, &mut Output::unseen())).await.map_err(|it| format!("{it:#}"));
-    demand(exit == Ok(Exit::Done), || format!("restore ends with {exit:?}"))?;
+    set_back(cluster, at).await?;
     let found = texts(cluster.ask("MGET key:3 key:4 new:5").await?);
     demand(found == [3, 4].map(|key| format!("{key:0VALUE_BYTES$}")), || format!("it leaves {found:?}"))?;
-    let size = cluster.ask("CASK.CONFIG SET history_keep_s 0; DBSIZE").await?;
+    cluster.scene.world().keep_whole_histories(0);
+    let size = cluster.ask("DBSIZE").await?;
     demand(size == Reply::Int(KEYS as i64), || format!("DBSIZE is {size:?}"))
-}
-
-/// An undo reads each hint once, partition by partition, and the first bytes of each file again and again.
-/// The model would count each of these reads, because it has no pages.
-fn warm_hints(cluster: &ColdCluster) -> std::io::Result<()> {
-    const FIRST_BYTES: u64 = 64;
-    for node in &cluster.scene.world().nodes {
-        for path in node.disk.files() {
-            let file = node.disk.open(&path, OpenMode::Read)?;
-            let len = if path.to_string_lossy().ends_with("hint") { file.len()? } else { FIRST_BYTES };
-            (0..len).for_each(|offset| file.load(offset, 1));
-        }
-    }
-    cluster.reads.iter().for_each(|count| count.store(0, Ordering::Relaxed));
-    Ok(())
 }
 
 pub(super) async fn change_of_placement(cluster: &ColdCluster) -> Result<(), String> {
