@@ -3,16 +3,17 @@
 //! The state of a key at a time is its highest version that was written by then. An inherited value
 //! ([`crate::inheritance`]) counts until its end, and a void record never counts.
 
-mod near;
+pub(crate) mod near;
+pub(crate) mod offer;
 pub(crate) mod sources;
 pub(crate) mod spool;
+pub(crate) mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub(crate) use self::near::read_near;
 use self::sources::{Place, Sources, retry};
 #[doc(hidden)]
 pub use self::spool::Spools;
@@ -25,8 +26,8 @@ use crate::format::standing::Standing;
 use crate::keydir::position_of;
 use crate::names::Undone;
 use crate::record::{Record, Version};
-use crate::slots::{Partition, partition_of};
-use crate::spaces::{Space, space_of};
+use crate::slots::{Partition, is_reserved, partition_of};
+use crate::spaces::{Space, client_key, space_of};
 
 /// Limit of the versions that are listed of one key: the newest.
 pub const VERSIONS_MAX: usize = 1000;
@@ -279,10 +280,7 @@ impl ChangedWalk {
             *has_pages = *has_pages || space_of(entry.key) == Space::Pages;
             let position = position_of(entry.key);
             let is_here = position >= question.from && window.end.is_none_or(|end| position < end);
-            if is_here
-                && near::selects(&question.prefix, entry.key)
-                && !sources.is_unpublished(entry, standing)
-            {
+            if is_here && selects(&question.prefix, entry.key) && !sources.is_unpublished(entry, standing) {
                 window.note(position, entry.key, |seen| seen.note(place, entry, standing, question));
             }
         })
@@ -399,4 +397,28 @@ pub(crate) fn changed_keys(
 
 fn has_same_content(one: &Record, other: &Record) -> bool {
     (&one.value, one.expiry_ms, one.user_flags) == (&other.value, other.expiry_ms, other.user_flags)
+}
+
+/// Returns whether a question with this prefix concerns a stored key: a client's key by its name in any
+/// database, and a part of a collection only if the prefix is reserved.
+fn selects(prefix: &[u8], key: &[u8]) -> bool {
+    match client_key(key) {
+        _ if is_reserved(prefix) => key.starts_with(prefix),
+        Some((.., name)) => name.starts_with(prefix),
+        None => space_of(key) == Space::Other && key.starts_with(prefix),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spaces::{Placement, anchor_key, page_key, stored_key};
+
+    #[test]
+    fn prefix_selects_names_in_all_databases_and_no_part_of_a_collection() {
+        for key in [b"ab".to_vec(), stored_key(3, Placement::Together, b"ab")] {
+            assert!(selects(b"", &key) && selects(b"a", &key) && !selects(b"b", &key));
+        }
+        assert!(!selects(b"", &page_key(3, 1, 0)) && !selects(b"", &anchor_key(3, 1)));
+    }
 }

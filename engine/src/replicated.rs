@@ -556,7 +556,7 @@ impl Store {
         bytes_min: usize,
         accepts: impl Fn(usize, &[u8]) -> bool,
     ) -> Result<Vec<Option<Bytes>>, ReadError> {
-        past::read_near((&self.0, spools), keys, version, bytes_min, accepts)
+        past::near::read_near((&self.0, spools), keys, version, bytes_min, accepts)
     }
 
     /// Returns keys of a partition whose value, expiry or flags have changed since an earlier time, with the

@@ -1,9 +1,9 @@
 //! Reads the offered records that an heir lacks, with few disk requests for cold ones.
 
 use super::FormerRecord;
-use super::offer::{Listed, Offered};
 use crate::error::ReadError;
 use crate::past::Spools;
+use crate::past::offer::{Listed, Offered};
 use crate::past::spool::{Purpose, Walker, pays};
 use crate::replicated::Store;
 use crate::slots::Partition;
@@ -13,6 +13,7 @@ const FORMER_PER_MISSING: usize = 2;
 
 /// The records of an offer that are left to send.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Missing<'a> {
     partition: Partition,
     offered: &'a Offered,
@@ -25,6 +26,7 @@ pub struct Missing<'a> {
 
 /// The result of [`Missing::step`].
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum MissingStep {
     /// The next records; none if all are read.
     Records(Vec<FormerRecord>),

@@ -1,4 +1,4 @@
-//! Finds the former records of collections, and selects the keys of a question in all databases.
+//! Finds the former pages of a collection.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +9,11 @@ use super::sources::{Place, Sources, retry};
 use crate::core::Core;
 use crate::error::ReadError;
 use crate::record::Version;
-use crate::slots::{Partition, is_reserved};
-use crate::spaces::{Space, client_key, space_of};
+use crate::slots::Partition;
 
 /// Number of a key's values that are tried on each side of a version. One that is ordered again gets a newer
 /// version, and a void one may stand in between.
 const TRIED_MAX: usize = 4;
-
-/// Returns whether a question with this prefix concerns a stored key: a client's key by its name in any
-/// database, and a part of a collection only if the prefix is reserved.
-pub(super) fn selects(prefix: &[u8], key: &[u8]) -> bool {
-    match client_key(key) {
-        _ if is_reserved(prefix) => key.starts_with(prefix),
-        Some((.., name)) => name.starts_with(prefix),
-        None => space_of(key) == Space::Other && key.starts_with(prefix),
-    }
-}
 
 /// The values of a key that are nearest to a version.
 #[derive(Default)]
@@ -96,18 +85,4 @@ pub(crate) fn read_near(
         }
         Ok(values)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::spaces::{Placement, anchor_key, page_key, stored_key};
-
-    #[test]
-    fn prefix_selects_names_in_all_databases_and_no_part_of_a_collection() {
-        for key in [b"ab".to_vec(), stored_key(3, Placement::Together, b"ab")] {
-            assert!(selects(b"", &key) && selects(b"a", &key) && !selects(b"b", &key));
-        }
-        assert!(!selects(b"", &page_key(3, 1, 0)) && !selects(b"", &anchor_key(3, 1)));
-    }
 }

@@ -49,7 +49,7 @@ impl<T: Copy> FileWalk<T> {
         }
     }
 
-    /// Adds the record of a key, and those of other keys at its position. Returns their number. Reads no disk.
+    /// Adds the record of a key, and those of others at its position. Returns their number. Reads no disk.
     pub fn add_key(&mut self, store: &Store, key: &[u8], note: T) -> usize {
         let found = store.found(key);
         self.wanted.extend(found.as_slice().iter().map(|it| (*it, note)));

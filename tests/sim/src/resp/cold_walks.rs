@@ -32,8 +32,8 @@ const VALUE_BYTES: usize = 500;
 const HASHES: usize = 1_500;
 /// Keys for each read that a case may make on all nodes together.
 const KEYS_PER_READ: usize = 20;
-/// The same for those hashes. A request takes at most fifty, of which a node needs the half that it serves, and
-/// a case may pass through the files several times.
+/// The same for those hashes. A request takes at most fifty, of which a node needs the half that it
+/// serves, and a case may pass through the files several times.
 const HASHES_PER_READ: usize = 2;
 /// Bytes for which the page cache of a node has room: a tenth of its data.
 const CACHEABLE_BYTES: u64 = 300 << 10;

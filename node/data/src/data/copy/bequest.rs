@@ -15,7 +15,6 @@ use caskade_engine::{ReadError, Version};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::file_pass::TURNS_PER_STEP;
 use super::reconciler::Reconciler;
 use super::transfer::{CopyError, RETRY_PAUSE, Transfer, unexpected};
 use crate::cluster::state::ReplicaRole;
@@ -230,7 +229,7 @@ impl Reconciler {
         let expected = if self.pace.suits_passes() { self.passed_with(transfer) } else { Vec::new() };
         loop {
             let restores = self.pace.restores(partition);
-            let sorted = (&expected[..], TURNS_PER_STEP * self.pace.turn_bytes(restores));
+            let sorted = (&expected[..], self.pace.read_bytes(restores));
             let spools = &*self.look_back.spools;
             let step =
                 self.look_back.read(|engine| missing.step((engine, spools), sorted, BULK_BYTES as u64));

@@ -28,8 +28,6 @@ const RECORD_OVERHEAD_BYTES: u64 = 96;
 const UNANSWERED_BYTES_MAX: u32 = 8 << 20;
 /// Bytes that the smallest message counts in that bound.
 const MESSAGE_BYTES_MIN: u64 = 16 << 10;
-/// Number of turns whose bytes one step reads.
-pub(super) const TURNS_PER_STEP: u64 = 4;
 
 /// The end of a pass for one copy.
 #[derive(Debug, Default)]
@@ -160,7 +158,7 @@ impl FilePass {
         while self.check_riders() {
             let engine = copier.shared.engine.clone();
             let wanted = Arc::clone(&self.wanted);
-            let bytes = TURNS_PER_STEP * pace.turn_bytes(self.restores);
+            let bytes = pace.read_bytes(self.restores);
             let step = move || {
                 let walked =
                     engine.continue_walk(&mut walk, bytes, |id| wanted.seats_of(id).next().is_some());

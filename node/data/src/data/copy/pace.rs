@@ -26,6 +26,8 @@ const FREE_STEP_BYTES: u64 = 512 << 10;
 
 /// Upper bound of the bytes for which a pass over the files waits at once.
 const TURN_BYTES_MAX: u64 = 1 << 20;
+/// Number of turns whose bytes one step of a pass reads.
+const TURNS_PER_STEP: u64 = 4;
 /// Rate limit below which copies read by position. They then make few disk requests a second, and their
 /// partitions become complete one after the other, instead of all at the end.
 const PASS_BYTES_PER_S_MIN: u64 = 1 << 20;
@@ -88,6 +90,11 @@ impl Pace {
         let limits = [self.bytes_per_s(), budget.bytes_per_s(), budget.whole().bytes_per_s()];
         let lowest = limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX);
         (lowest / PACE_PARTS_PER_S).clamp(BULK_BYTES as u64, TURN_BYTES_MAX)
+    }
+
+    /// Returns the bytes that a pass reads at once.
+    pub(super) fn read_bytes(&self, restores: bool) -> u64 {
+        TURNS_PER_STEP * self.turn_bytes(restores)
     }
 
     /// Returns whether this copy belongs to a paused plan. A pause does not stop the copies to a returned

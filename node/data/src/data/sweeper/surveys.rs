@@ -115,8 +115,8 @@ impl Surveys {
     }
 }
 
-/// Sweeps each of these anchors once; what that leaves of a large collection, a pass frees. Returns the number
-/// of those that it could sweep, and the pause that is left, in microseconds.
+/// Sweeps each of these anchors once; what that leaves of a large collection, a pass frees. Returns the
+/// number of those that it could sweep, and the pause that is left, in microseconds.
 async fn free(cells: &Arc<Cells>, unowned: &BTreeMap<Partition, Vec<Surveyed>>) -> (u64, u64) {
     let mut answers = Vec::new();
     let mut count = 0;

@@ -67,7 +67,7 @@ pub(in crate::partition) struct Usage {
     pub(super) databases: BTreeMap<Database, Tracked>,
     /// Position of the next anchor whose owner may be missing from the notes; `None`: they are complete.
     pub(super) unread_from: Option<u64>,
-    /// Versions of the anchors whose owners a survey has noted ahead of that walk; `None` until it asks for one.
+    /// Versions of the anchors whose owners a survey has noted ahead of that walk; `None` without a survey.
     pub(super) surveyed: Option<BTreeSet<Version>>,
     /// Tombstones of the partition when it last had all its copies, or else at the first count of the term.
     pub(super) tombstones: Option<u64>,

@@ -1,12 +1,12 @@
-//! The source's side: lists the versions of an extent in the order of their ranks, in bounded memory.
+//! Lists the versions of an extent for an heir, in the order of their ranks, in bounded memory.
 
-use super::{Extent, FormerRecord, Offer, Rank};
+use super::sources::{Place, Sources, retry};
+use super::versions::{Extent, FormerRecord, Offer, Rank};
 use crate::core::Core;
 use crate::error::ReadError;
 use crate::format::Era;
 use crate::format::standing::Standing;
 use crate::keydir::position_of;
-use crate::past::sources::{Place, Sources, retry};
 use crate::record::{Record, Version};
 use crate::slots::Partition;
 
@@ -36,29 +36,29 @@ pub struct Offered {
     /// Begin of the next offer; `None`: this is the last one.
     pub next: Option<Start>,
     /// One for each version of the offer.
-    pub(super) records: Vec<Listed>,
-    pub(super) era: Era,
+    pub(crate) records: Vec<Listed>,
+    pub(crate) era: Era,
 }
 
 /// An offered version.
 #[derive(Debug)]
-pub(super) struct Listed {
-    pub(super) rank: Rank,
-    pub(super) position: u64,
-    pub(super) place: Place,
-    pub(super) written_ms: u64,
+pub(crate) struct Listed {
+    pub(crate) rank: Rank,
+    pub(crate) position: u64,
+    pub(crate) place: Place,
+    pub(crate) written_ms: u64,
     /// Time at which it was replaced; 0 for a tombstone that was not. `None`: it is a present value.
-    pub(super) ended_ms: Option<u64>,
+    pub(crate) ended_ms: Option<u64>,
 }
 
 impl Listed {
     /// Returns whether an heir may lack it that has all writes before this time.
-    pub(super) fn is_former_from(&self, time_ms: u64) -> bool {
+    pub(crate) fn is_former_from(&self, time_ms: u64) -> bool {
         self.ended_ms.is_some() && self.written_ms >= time_ms
     }
 
     /// Returns it as a former record. `spooled`: a copy of its record, or of another one.
-    pub(super) fn read(
+    pub(crate) fn read(
         &self,
         core: &Core,
         spooled: Option<Record>,
@@ -130,7 +130,7 @@ impl Window {
     }
 }
 
-pub(super) fn list(
+pub(crate) fn list(
     core: &Core,
     partition: Partition,
     extent: Extent,
