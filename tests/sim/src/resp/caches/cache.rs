@@ -100,14 +100,17 @@ impl Cache {
         state.partitions().filter_map(of_keys).chain((0..LISTS).filter_map(of_pages)).sum()
     }
 
-    /// Returns this node, or the next one if the database is kept together elsewhere. Only the absence of a
-    /// copy holds tombstones back.
+    /// Returns the first node from this one on that has a copy of the database. Only the absence of a copy
+    /// holds tombstones back.
     pub(super) fn holder_from(&self, node: usize) -> usize {
         let world = self.site.world.lock();
+        let state = world.log.state();
         let home = partition_of(&stored_key(1, together::placement(), b""));
-        let has_copy =
-            world.log.state().partition(home).is_some_and(|it| it.is_in_sync(world.nodes[node].id));
-        if has_copy || !together::is_on() { node } else { (node + 1) % world.nodes.len() }
+        let has_copy = |node: &usize| {
+            let mut held = state.replicas_on(world.nodes[*node].id);
+            held.any(|(partition, _)| partition == home || !together::is_on())
+        };
+        (node..).take(world.nodes.len()).map(|it| it % world.nodes.len()).find(has_copy).unwrap_or(node)
     }
 
     /// Judges the size by another limit from now on.
