@@ -72,7 +72,8 @@ const CASES: &[(&str, Course)] = cases! {
     "eviction" => jobs::eviction,
     "FLUSHDB FLUSHALL" => walks::flush,
     "expiry" => jobs::expiry,
-    "transactions expiry" => jobs::failover,
+    "expiry" => jobs::receipts,
+    "transactions" => jobs::journals,
 };
 
 /// The same for collections with pages.

@@ -21,6 +21,7 @@ use crate::id::NodeId;
 use crate::kv::{self, Action, Condition, ExpiryPolicy, Failure, Outcome, Step, Transaction};
 use crate::net::{Class, Done, NetStats, Refusals, Transport, wire};
 
+mod cold_journal;
 mod contradictions;
 mod copied_directories;
 mod crowds;

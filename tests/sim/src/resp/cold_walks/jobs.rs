@@ -1,12 +1,16 @@
 //! The background jobs of the nodes. Each case gives its jobs work for all keys, and waits until it is done.
 
 use caskade_engine::replicated::Store;
+use futures::future::try_join_all;
 
 use super::{ColdCluster, KEYS, VALUE_BYTES, texts};
 use crate::faults::Fault;
 use crate::resp::former_bugs::cluster::sleep_ms;
 use crate::resp::reply::Reply;
 use crate::resp::stage::demand;
+
+/// Keys of a case that is about locks, and not about the number of reads.
+const FEW_KEYS: usize = 8;
 
 pub(super) fn stores(cluster: &ColdCluster) -> Vec<Store> {
     let world = cluster.scene.world();
@@ -92,26 +96,38 @@ pub(super) async fn inheritance(cluster: &ColdCluster) -> Result<(), String> {
     demand(has_history, || format!("the copies of {moved} keys have {bytes} bytes"))
 }
 
-/// Receipts and journals are cold when requests reach new primaries, and when the receipts expire.
-pub(super) async fn failover(cluster: &ColdCluster) -> Result<(), String> {
-    const WRITES: usize = 8;
-    let write = |key: usize| format!("MSET a:{key} 1 b:{key} 1; INCR c:{key}");
-    let node = cluster.scene.site.copies_of("key:0").1[0];
-    let entry = usize::from(node == 0);
-    let commands = Vec::from_iter((0..WRITES).map(write)).join(";");
-    cluster.scene.ask(entry, &commands).await?;
-    sleep_ms(1_000).await;
-    cluster.cool();
-    cluster.scene.ask(entry, &commands).await?;
-    sleep_ms(1_000).await;
-    cluster.evict();
-    cluster.scene.apply(&[Fault::PlannedStop(node)]);
-    for _ in 0..3 {
-        cluster.scene.ask(entry, &commands).await?;
+/// Each forwarded write finds the cold receipt of the one before it, and the last ones expire cold.
+pub(super) async fn receipts(cluster: &ColdCluster) -> Result<(), String> {
+    const ROUNDS: i64 = 2;
+    for round in 1..=ROUNDS {
+        for node in 0..3 {
+            for key in 0..FEW_KEYS {
+                let count = cluster.scene.ask(node, &format!("INCR count:{node}:{key}")).await?;
+                demand(count == Reply::Int(round), || format!("round {round} counts {count:?}"))?;
+            }
+        }
+        cluster.evict();
     }
-    let count = cluster.scene.ask(entry, "GET c:0").await?;
-    demand(texts(count.clone()) == ["5"], || format!("the counter is {count:?}"))?;
     sleep_ms(30_000).await;
+    Ok(())
+}
+
+/// Requests wait for new primaries, whose journals are cold.
+pub(super) async fn journals(cluster: &ColdCluster) -> Result<(), String> {
+    let pairs = Vec::from_iter((0..FEW_KEYS).map(|key| format!("pair:{key} 1"))).join(" ");
+    cluster.ask(&format!("MSET {pairs}")).await?;
+    sleep_ms(30_000).await;
+    cluster.cool();
+    let node = cluster.scene.site.copies_of("pair:0").1[0];
+    let read = async |key: usize| {
+        for _ in 0..200 {
+            cluster.scene.ask(usize::from(node == 0), &format!("GET pair:{key}")).await?;
+            sleep_ms(1).await;
+        }
+        Ok::<(), String>(())
+    };
+    cluster.scene.apply(&[Fault::PlannedStop(node)]);
+    try_join_all((0..FEW_KEYS).map(read)).await?;
     cluster.scene.apply(&[Fault::Kill(node), Fault::Restart(node)]);
     cluster.scene.wait_whole().await
 }
