@@ -143,11 +143,10 @@ impl Spools {
         if self.covers(walker) {
             return None;
         }
-        // A connection that lags behind the others needs only the partitions before their spool.
-        let is_covered = |partition| {
-            self.covers(&Walker { purpose: walker.purpose.clone(), partition, order: 0, ..*walker })
-        };
-        let begin = || Making::begin(core, walker, is_covered, self.tree_in);
+        let firsts = Vec::from_iter(
+            self.ready.lock().0.iter().filter(|it| it.purpose.serves(&walker.purpose)).map(|it| it.first),
+        );
+        let begin = || Making::begin(core, walker, &firsts, self.tree_in);
         let mut unfinished = making.take().unwrap_or_else(begin);
         let bytes = unfinished.step(core, bytes_max);
         if unfinished.is_complete() {

@@ -208,6 +208,19 @@ fn inheritance_needs_one_read_for_many_cold_records_in_any_order_of_partitions()
 }
 
 #[test]
+fn spool_of_an_earlier_inheritance_does_not_divide_the_next_one() {
+    let mut harmed = Harmed::new(40);
+    let all = harmed.partitions.clone();
+    let alone = harmed.reads_of(|| drop(harmed.bequeath(&all, true, || ())));
+    harmed.spools = Arc::default();
+    harmed.partitions = all.iter().copied().step_by(4).collect();
+    harmed.bequeath(&harmed.partitions, true, || ());
+    harmed.partitions = all.clone();
+    let after = harmed.reads_of(|| drop(harmed.bequeath(&all, true, || ())));
+    assert!(after <= alone * 5 / 4, "{after} reads after another inheritance, and {alone} without it");
+}
+
+#[test]
 fn merges_and_a_full_disk_change_no_inheritance() {
     for step in 0..6 {
         for fills_disk in [false, true] {

@@ -52,11 +52,12 @@ pub(super) struct Making {
 }
 
 impl Making {
-    /// Begins a spool at the place of a walk. It ends before the first partition that `is_covered`.
+    /// Begins a spool at the place of a walk. It ends before the first partition of any other spool of that
+    /// walk, because a connection that lags behind the others needs no more.
     pub(super) fn begin(
         core: &Core,
         walker: &Walker<'_>,
-        is_covered: impl Fn(Partition) -> bool,
+        other_firsts: &[Partition],
         tree_in: fn(&Record) -> Option<TreeId>,
     ) -> Self {
         let first = walker.partition;
@@ -73,7 +74,7 @@ impl Making {
         };
         let mut later = Vec::from_iter(walker.expected.iter().copied().filter(|it| *it != first));
         later.sort_unstable_by_key(|partition| spool.point(*partition, 0));
-        let later = later.into_iter().take_while(|partition| !is_covered(*partition));
+        let later = later.into_iter().take_while(|partition| !other_firsts.contains(partition));
         let unlisted = VecDeque::from_iter([first].into_iter().chain(later));
         let keys = unlisted.iter().map(|it| core.keydir.stats(*it).live_keys).sum();
         let sorter = Sorter::new(core, keys);

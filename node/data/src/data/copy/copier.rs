@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::bequest::Bequest;
 use super::file_pass::Outcome;
 use super::gather::Gatherings;
+use super::permits::Permits;
 use super::reconciler::Reconciler;
 use super::transfer::{Compared, CopyError, RETRY_PAUSE, Sent, Transfers, unexpected};
 use crate::api::backlog::{Backlog, Job};
@@ -24,8 +24,6 @@ use crate::data::shared::{RESUME_PAUSE_MS, Shared};
 use crate::data::tasks::TaskBoard;
 use crate::id::{Epoch, NodeId, Partition, Term};
 
-/// Upper bound of the partitions that one node copies at once; a quarter as many at a limited rate.
-const COPIES_MAX: usize = 16;
 /// Upper bound of the passes over the data files in which one copy takes part; it reads the rest by position.
 const PASSES_MAX: u32 = 4;
 /// Time limit for the commit of a proposal, after which it is proposed again.
@@ -56,8 +54,7 @@ pub(crate) struct Copier {
     pub(super) tasks: Arc<TaskBoard>,
     /// Copies that run, so that none is started twice.
     running: Mutex<HashSet<DueCopy>>,
-    /// Permits of the copies that send records.
-    permits: Semaphore,
+    permits: Permits,
     pub(super) gatherings: Gatherings,
     /// Time since which one of the running copies restores redundancy.
     restoring_since_ms: Mutex<Option<u64>>,
@@ -75,7 +72,7 @@ impl Copier {
             reconciler: Arc::clone(reconciler),
             tasks: Arc::clone(tasks),
             running: Mutex::default(),
-            permits: Semaphore::new(COPIES_MAX),
+            permits: Permits::new(),
             gatherings: Gatherings::default(),
             restoring_since_ms: Mutex::default(),
             away_since: Mutex::default(),
@@ -205,11 +202,16 @@ impl Copier {
         let pace = &self.reconciler.pace;
         // A first attempt sends at most a small share, and the pass begins only after all such attempts.
         let is_quick = pace.is_free() || passes_left == PASSES_MAX && pace.suits_passes();
-        let _permit = self.permits.acquire_many(if is_quick { 1 } else { 4 }).await;
+        let mut permit = self.permits.take(is_quick).await;
         let may_defer = passes_left > 0 && pace.suits_passes();
         let digests = self.reconciler.catch_up_or_defer(partition, term, node, sent, may_defer).await?;
+        if self.shared.engine.keeps_history() && pace.suits_passes() {
+            drop(permit);
+            permit = self.permits.take_in_order(&self.shared.host, partition, pace.is_free()).await;
+        }
         // Before the flip: after it the copies that have the history may be released.
         self.reconciler.bequeath(partition, term, node, bequest).await?;
+        drop(permit);
         Ok(digests)
     }
 

@@ -25,6 +25,7 @@ mod newest;
 mod open_pops;
 mod origins;
 mod pace;
+mod permits;
 mod reconciler;
 mod regain;
 mod rejoin;

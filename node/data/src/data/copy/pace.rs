@@ -18,7 +18,7 @@ use crate::data::shared::Shared;
 use crate::id::{NodeId, Partition};
 
 /// Number of parts into which the bytes of one second are divided while the rate is limited: copies
-/// ([`COPIES_MAX`](super::copier)) take turns part by part.
+/// ([`COPIES_MAX`](super::permits)) take turns part by part.
 const PACE_PARTS_PER_S: u64 = 16;
 
 /// Bytes of a message of a copy that neither a setting nor the clients slow down.
