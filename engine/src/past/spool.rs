@@ -23,7 +23,7 @@ use crate::core::Core;
 use crate::format::Era;
 use crate::keydir::position_of;
 use crate::record::{Record, Version};
-use crate::slots::{PARTITIONS, Partition};
+use crate::slots::{PARTITIONS, Partition, partition_of};
 use crate::spaces::{TreeId, tree_of};
 
 /// Upper bound of the spools: one for each connection of an undo.
@@ -91,6 +91,24 @@ struct Spool {
 impl Spool {
     fn point(&self, partition: Partition, order: u128) -> Point {
         ((partition + PARTITIONS - self.first) % PARTITIONS, order)
+    }
+
+    /// Notes the tree of a former head. Beyond `trees_max`, the spool ends before the later half of them.
+    fn note_tree(&mut self, id: TreeId, head: &Record, trees_max: usize) {
+        let partition = partition_of(&head.key);
+        let position = position_of(&head.key);
+        if self.points.contains(&self.point(partition, position.into())) {
+            self.trees.insert((partition, id), (position, head.version));
+        }
+        if self.trees.len() > trees_max {
+            let mut trees = std::mem::take(&mut self.trees);
+            let point = |partition: Partition, position: u64| self.point(partition, position.into());
+            let mut points = Vec::from_iter(trees.iter().map(|(tree, head)| point(tree.0, head.0)));
+            let end = *points.select_nth_unstable(trees_max / 2).1;
+            trees.retain(|tree, head| point(tree.0, head.0) < end);
+            self.trees = trees;
+            self.points.end = end;
+        }
     }
 
     fn has(&self, walker: &Walker<'_>) -> bool {
@@ -231,4 +249,38 @@ pub(crate) fn pays<'a>(core: &Core, wanted: impl Iterator<Item = &'a Place> + Cl
     let count = wanted.clone().count();
     let mut samples = wanted.step_by(count.div_ceil(SAMPLES).max(1));
     count * RECORDS_PER_WANTED >= records && samples.any(|place| place.is_cold(core))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spool_has_the_trees_of_all_heads_before_its_end() {
+        let mut spool = Spool {
+            purpose: Purpose::Inheritance { since_ms: 0, lacks_from_ms: 0 },
+            first: 700,
+            points: (0, 0)..(PARTITIONS, 0),
+            eras: BTreeMap::new(),
+            has_failed: false,
+            records: SortedFile::default(),
+            pages: SortedFile::default(),
+            trees: BTreeMap::new(),
+            idle_rounds: 0,
+        };
+        let head = |id: TreeId| Record {
+            key: format!("key{id}").into(),
+            version: 1,
+            expiry_ms: 0,
+            user_flags: 0,
+            value: None,
+        };
+        (0..1_000).for_each(|id| spool.note_tree(id, &head(id), 100));
+        assert!((50..=100).contains(&spool.trees.len()));
+        for id in 0..1_000 {
+            let key = head(id).key;
+            let is_inside = spool.points.contains(&spool.point(partition_of(&key), position_of(&key).into()));
+            assert_eq!(spool.trees.contains_key(&(partition_of(&key), id)), is_inside);
+        }
+    }
 }

@@ -10,12 +10,11 @@ use super::sorter::Sorter;
 use super::{Purpose, Spool, Walker};
 use crate::core::Core;
 use crate::format::standing::Standing;
-use crate::keydir::position_of;
 use crate::past::offer::{Start, former_places};
 use crate::past::sources::{Place, Sources, retry};
 use crate::past::{ChangedKeys, ChangedWalk};
 use crate::record::{Record, Version};
-use crate::slots::{PARTITIONS, Partition, partition_of};
+use crate::slots::{PARTITIONS, Partition};
 use crate::spaces::{Space, TreeId, space_of, tree_of};
 
 /// Time after which a step ends, because a client waits for it.
@@ -207,11 +206,7 @@ impl Making {
     fn copy(&mut self, core: &Core) -> io::Result<u64> {
         let trees_max = self.sorter.records_max / RECORDS_PER_NOTE;
         let note_tree = |head: Record| {
-            if let Some(id) = (self.tree_in)(&head).filter(|_| self.spool.trees.len() < trees_max) {
-                self.spool
-                    .trees
-                    .insert((partition_of(&head.key), id), (position_of(&head.key), head.version));
-            }
+            (self.tree_in)(&head).into_iter().for_each(|id| self.spool.note_tree(id, &head, trees_max));
         };
         if let Some(bytes) = self.sorter.copy(core, note_tree)? {
             return Ok(bytes);
