@@ -139,3 +139,16 @@ fn one_key_has_a_history_and_returns_to_any_version_of_it() {
         .await
     });
 }
+
+#[test]
+fn plan_of_an_undo_counts_the_pages_of_a_collection() {
+    with_cluster(Builder::new(1).variable("CASKADE_HISTORY_KEEP_S", "3600"), LIMIT, async |cluster| {
+        let mut client = Client::connect(&cluster.node(0)?.addr()).await?;
+        client.ask::<()>(cmd("RPUSH").arg("list").arg(vec!["e".repeat(100); 500])).await?;
+        let at = now(&mut client).await?;
+        client.ask::<()>(cmd("DEL").arg("list")).await?;
+        let plan = answer(cluster, &["restore", "--prefix", "", "--at", &at]).await?;
+        ensure!(plan["bytes"].as_u64().is_some_and(|bytes| (50_000..60_000).contains(&bytes)), "{plan}");
+        Ok(())
+    });
+}

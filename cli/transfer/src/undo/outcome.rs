@@ -1,6 +1,8 @@
 //! The outcome of `restore`: the keys that it sets back, and those that it leaves, with the reason.
 
 use caskade_engine::Record;
+use caskade_kv::collection::bytes_in_pages;
+use caskade_kv::is_head;
 use serde_json::{Value, json};
 
 use crate::args::time_with_zone;
@@ -69,7 +71,8 @@ impl Undone {
             (true, false) => self.created += 1,
             (false, _) => self.deleted += 1,
         }
-        self.bytes += then.stored_bytes();
+        let head = then.value.as_ref().filter(|_| is_head(then.user_flags));
+        self.bytes += then.stored_bytes() + head.map_or(0, bytes_in_pages);
         if self.examples.count < EXAMPLES_MAX as u64 {
             self.examples.note(key);
         }
