@@ -156,6 +156,10 @@ impl Probe for Socket {
         self.state.lock().is_of_sentinel
     }
 
+    fn has_unread(&self) -> bool {
+        has_come(self.state.lock().ways[0].segments.front().map(|(due, _)| *due))
+    }
+
     fn side(&self) -> Side {
         let state = self.state.lock();
         match (has_come(state.reset), has_come(state.ways[0].end)) {

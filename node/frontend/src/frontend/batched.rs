@@ -129,6 +129,11 @@ impl Socket {
         Poll::Pending
     }
 
+    /// Returns whether a batch has read input that the connection has not taken.
+    pub(super) fn has_input(&self) -> bool {
+        matches!(&self.state.lock().input, Some(Ok(input)) if !input.is_empty())
+    }
+
     /// Writes as much as the socket takes at once, after the connections that are ready now have run.
     /// Returns the rest, whose write meets any error again. Not cancel safe.
     pub(super) async fn send(self: &Arc<Self>, output: Vec<u8>) -> Vec<u8> {

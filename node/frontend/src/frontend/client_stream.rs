@@ -46,6 +46,18 @@ impl Probe for ClientStream {
             Self::Alone { stream, .. } => stream.tcp().side(),
         }
     }
+
+    fn has_unread(&self) -> bool {
+        match self {
+            Self::Batched(socket) => socket.has_input() || socket.stream.has_unread(),
+            Self::Alone { stream: Stream::Plain(stream), .. } => stream.has_unread(),
+            // TLS wants no read while it holds decrypted bytes.
+            Self::Alone { stream: Stream::Tls(stream), .. } => {
+                let (tcp, session) = stream.get_ref();
+                !session.wants_read() || tcp.has_unread()
+            }
+        }
+    }
 }
 
 impl AsyncRead for ClientStream {
@@ -101,5 +113,79 @@ impl AsyncWrite for ClientStream {
             Self::Batched(socket) => Poll::Ready(SockRef::from(&socket.stream).shutdown(Shutdown::Write)),
             Self::Alone { stream, .. } => Pin::new(stream).poll_shutdown(cx),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::pki_types::{PrivateKeyDer, ServerName};
+    use rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::ring};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    use super::*;
+    use crate::frontend::{batched, testing};
+
+    async fn connect() -> (TcpStream, TcpStream) {
+        let (listener, addr) = testing::listen().await;
+        let client = TcpStream::connect(addr).await.unwrap();
+        (listener.accept().await.unwrap().0, client)
+    }
+
+    async fn assert_shows_unread(stream: Stream, mut client: impl AsyncWrite + Unpin) {
+        let mut stream = ClientStream::new(stream);
+        assert!(!stream.has_unread());
+        client.write_all(b"ab").await.unwrap();
+        client.flush().await.unwrap();
+        let arrival = async {
+            while !stream.has_unread() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), arrival).await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), b'a');
+        assert!(stream.has_unread(), "a batch or TLS may hold the second byte");
+        assert_eq!(stream.read_u8().await.unwrap(), b'b');
+        assert!(!stream.has_unread());
+    }
+
+    #[tokio::test]
+    async fn unread_input_shows_on_a_plain_and_on_a_batched_stream() {
+        let (node, client) = connect().await;
+        assert_shows_unread(Stream::Plain(node), client).await;
+        tokio::spawn(batched::run());
+        tokio::task::yield_now().await;
+        let (node, client) = connect().await;
+        assert_shows_unread(Stream::Plain(node), client).await;
+    }
+
+    #[tokio::test]
+    async fn unread_input_shows_over_tls() {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let provider = Arc::new(ring::default_provider());
+        let key = PrivateKeyDer::Pkcs8(made.key_pair.serialize_der().into());
+        let of_node = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![made.cert.der().clone()], key)
+            .unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+        let of_client = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let (node, client) = connect().await;
+        let (node, client) = tokio::join!(
+            TlsAcceptor::from(Arc::new(of_node)).accept(node),
+            TlsConnector::from(Arc::new(of_client))
+                .connect(ServerName::try_from("localhost").unwrap(), client),
+        );
+        assert_shows_unread(Stream::Tls(Box::new(node.unwrap())), client.unwrap()).await;
     }
 }

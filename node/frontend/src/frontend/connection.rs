@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use super::arrival;
 use super::batched::Socket;
+use super::bugs::FrontEndBug;
 use super::clients::departure::{Departure, HALF_CLOSE_WITHIN, Probe, RESET_WITHIN, Side};
 use super::connection_memory::{ConnectionMemory, NO_MEMORY, STALLED, Silence};
 use super::depth::Depth;
@@ -40,6 +41,9 @@ use crate::pool::WRITTEN_COPIES;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Upper bound of the output that waits for a batch. A longer one gains nothing, and delays the others.
 const BATCHED_BYTES_MAX: usize = 32 << 10;
+/// Upper bound of the unread input that is refused behind a failed write, so that a connection which never
+/// pauses is served again.
+const REFUSED_BYTES_MAX: usize = 32 << 10;
 
 /// Bytes of input from which on they are taken for one long request.
 const LONG_REQUEST_BYTES: usize = 128 << 10;
@@ -67,6 +71,9 @@ pub(super) struct Connection<P: ClientProtocol, S> {
     /// Read nothing more, but answer every request that was read.
     stopping: bool,
     probe: fn(&S) -> Side,
+    has_unread: fn(&S) -> bool,
+    /// Set behind a failed write: the bytes of unread input that may still have arrived with it.
+    refusable_bytes: Option<usize>,
     /// Set once the client has closed its side. Requests before that end may still be unread.
     departure: Option<Departure>,
     is_all_read: bool,
@@ -89,6 +96,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             batched: None,
             stopping: false,
             probe: |_| Side::Open,
+            has_unread: |_| false,
+            refusable_bytes: None,
             departure: None,
             is_all_read: false,
             is_broken: false,
@@ -130,12 +139,12 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         Self { batched, ..self }
     }
 
-    /// Lets the connection notice the end of its client before it has read all input.
+    /// Lets the connection notice input, and the end of its client, without a read.
     pub(super) fn probing(self) -> Self
     where
         S: Probe,
     {
-        Self { probe: S::side, ..self }
+        Self { probe: S::side, has_unread: S::has_unread, ..self }
     }
 
     /// Serves the client until it disconnects or the node stops.
@@ -240,6 +249,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.pipeline.waited = arrival::waited(self.pipeline.read_at);
         self.memory.note_activity(count);
         self.pipeline.tally.bytes_in += count as u64;
+        if let Some(bytes) = &mut self.refusable_bytes {
+            *bytes = bytes.saturating_sub(count);
+        }
     }
 
     /// Weighs the connection, and makes room for the next read if it `wants_input`. Returns the weight for
@@ -432,9 +444,28 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             halt = Halt::GoOn;
         }
         self.depth.note(self.pipeline.len(), self.protocol.orders_by_key());
+        let refuses_more = self.protocol.has_failed_write() && self.has_input_behind_failure();
+        if halt == Halt::OutOfInput && !refuses_more {
+            self.refusable_bytes = None;
+            self.protocol.forget_failures();
+        }
         halt = self.protocol.end(halt);
         self.protocol.show(self.input.len() + self.stream.bytes(), &self.pipeline);
         halt
+    }
+
+    /// Returns whether input that has arrived with a failed write is still unread (rule R23). A connection
+    /// does not read during a pause, without memory, or beside a request that runs alone.
+    ///
+    /// The first look precedes the reply to the write, and one that finds nothing is final. So a client
+    /// that repeats the write after all its replies is not refused.
+    #[cold]
+    fn has_input_behind_failure(&mut self) -> bool {
+        let bytes = self.refusable_bytes.get_or_insert(REFUSED_BYTES_MAX);
+        if self.stream.bytes() == 0 && !(self.has_unread)(&self.stream.stream) {
+            *bytes = 0;
+        }
+        *bytes > 0 && !FrontEndBug::RunsUnreadBehindFailure.is_planted()
     }
 
     fn start_requests(&mut self) -> Halt {

@@ -12,6 +12,8 @@
 mod arrival;
 mod batched;
 mod blocked;
+#[doc(hidden)]
+pub mod bugs;
 mod capacity;
 mod certificate;
 mod client_stream;

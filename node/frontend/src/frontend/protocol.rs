@@ -126,6 +126,14 @@ pub(super) trait ClientProtocol: Send + Sized + 'static {
     /// Prepares a wake-up, in which requests are parsed and started.
     fn begin(&mut self) {}
 
+    /// Returns whether a write has failed, so that the requests behind it are refused.
+    fn has_failed_write(&self) -> bool {
+        false
+    }
+
+    /// Lets further requests run normally: those that have arrived with a failed one are answered.
+    fn forget_failures(&mut self) {}
+
     /// Ends the starts of a wake-up, after the complete replies are encoded. Returns the halt that holds
     /// then.
     fn end(&mut self, halt: Halt) -> Halt {

@@ -8,6 +8,7 @@ pub(super) mod cluster;
 mod crowds;
 mod history;
 mod lone_writes;
+mod pipelines;
 mod recoveries;
 mod replication;
 mod requests;
@@ -16,6 +17,7 @@ mod standby;
 
 use caskade_node::cluster::bugs::ClusterBug;
 use caskade_node::data::DataBug;
+use caskade_node::frontend::bugs::FrontEndBug;
 use caskade_node::member::MemberBug;
 use caskade_node::mutation::Mutation;
 use caskade_transfer::bugs::TransferBug;
@@ -63,6 +65,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::PublishesBeforeTail => replication::write_overtakes_the_tail,
     Mutation::HeadBeforePages => replication::append_fails_before_the_copy_of_its_key,
     DataBug::AbandonedLockStays => requests::transaction_gives_up_behind_a_lock,
+    FrontEndBug::RunsUnreadBehindFailure => pipelines::write_fails_before_unread_commands,
     DataBug::HotKeysSplitQueues => crowds::pipelines_of_all_nodes_share_their_locks_and_votes,
     DataBug::CrowdScattersOnSlowLinks => crowds::crowd_forms_on_slow_links,
     DataBug::LostPieceRunsAgain => crowds::node_fails_with_the_pieces_of_others,

@@ -6,9 +6,11 @@
 
 mod platform;
 
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::net::TcpStream;
 
 /// Time behind its request within which a client may close its side and still get popped elements.
@@ -32,6 +34,12 @@ pub trait Probe {
     /// Returns the present state of that side.
     fn side(&self) -> Side;
 
+    /// Returns whether input has arrived that was not read.
+    #[doc(hidden)]
+    fn has_unread(&self) -> bool {
+        false
+    }
+
     /// Returns the address of a simulated client; `None` if it is on the node's machine.
     fn peer(&self) -> Option<SocketAddr> {
         None
@@ -47,6 +55,11 @@ pub trait Probe {
 impl Probe for TcpStream {
     fn side(&self) -> Side {
         platform::side(self)
+    }
+
+    // The runtime learns of new input only at its next poll of the sockets.
+    fn has_unread(&self) -> bool {
+        SockRef::from(self).peek(&mut [MaybeUninit::uninit()]).is_ok_and(|count| count > 0)
     }
 }
 

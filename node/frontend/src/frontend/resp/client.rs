@@ -79,7 +79,7 @@ pub(super) struct Order {
     pub(super) queued_weight: u64,
     /// Whether the running command must join the slice, unless it ends at once or enters the log.
     pub(super) is_pipelined: bool,
-    /// Whether a write has failed, so that the commands that were read with it are refused.
+    /// Whether a write has failed, so that the commands that have arrived with it are refused.
     pub(super) is_broken: bool,
     /// Whether any command has, so that they do not wait for a primary again.
     pub(super) has_waited: bool,

@@ -188,6 +188,15 @@ impl ClientProtocol for Resp {
         self.pause = *self.pauses.borrow_and_update();
     }
 
+    fn has_failed_write(&self) -> bool {
+        self.client.order.is_broken
+    }
+
+    fn forget_failures(&mut self) {
+        self.client.order.is_broken = false;
+        self.client.order.has_waited = false;
+    }
+
     fn end(&mut self, halt: Halt) -> Halt {
         self.client.order.end_starts(&self.server, halt)
     }

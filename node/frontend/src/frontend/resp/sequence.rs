@@ -169,9 +169,6 @@ impl Order {
     /// Starts the slice after the last command that could join it, and returns the connection's halt.
     #[inline]
     pub(super) fn end_starts(&mut self, server: &Arc<ServerState>, halt: Halt) -> Halt {
-        if halt == Halt::OutOfInput {
-            (self.is_broken, self.has_waited) = (false, false);
-        }
         if !self.slice.is_empty() {
             let limits = &server.front_end.limits;
             let bytes_max = limits.message_bytes_max().min((limits.pool.size() / READ_PARTS) as usize);
