@@ -4,7 +4,7 @@
 //! *ceiling*, and are at most a *step* together. Nodes may still use those of the round before, and may die
 //! with unreported writes. So the database stays within its ceiling and two steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::Database;
@@ -12,7 +12,7 @@ use caskade_engine::spaces::Database;
 use super::message::{Grant, Holding, Report};
 use crate::api::capacity::Policy;
 use crate::data::shared::{Fill, Limit, Total};
-use crate::id::NodeId;
+use crate::id::{NodeId, Partition};
 use crate::kv::shrunk;
 use crate::mutation::{Mutation, planted};
 
@@ -72,6 +72,10 @@ fn weights(holdings: &[(NodeId, &Report, &Holding)]) -> Vec<u64> {
 pub(super) struct Budget {
     /// The bytes by partition; empty before the first round.
     bytes: Vec<u64>,
+    /// The partitions that it has never counted wholly.
+    uncounted: BTreeSet<Partition>,
+    /// Their bytes together, by the last count of the former coordinator.
+    inherited: u64,
     evicted_keys: BTreeMap<NodeId, u64>,
 }
 
@@ -87,7 +91,8 @@ impl Budget {
         let holdings = Vec::from_iter(holdings);
         self.note(&holdings);
         let of_all = |figure: fn(&Holding) -> u64| sum(holdings.iter().map(|(.., it)| figure(it)));
-        let (bytes, evictable) = (sum(self.bytes.iter().copied()), of_all(|it| it.evictable));
+        let bytes = self.total();
+        let evictable = of_all(|it| it.evictable);
         let staying = bytes.saturating_sub(of_all(|it| it.leaving));
         let surplus_ppm = holdings.iter().map(|(_, report, it)| report.surplus_ppm(it)).max().unwrap_or(0);
         let limit = within_memory(limit, (bytes, evictable), surplus_ppm);
@@ -127,25 +132,29 @@ impl Budget {
     }
 
     fn note(&mut self, holdings: &[(NodeId, &Report, &Holding)]) {
-        let (is_first, mut is_counted) = (self.bytes.is_empty(), vec![false; all_partitions().len()]);
-        self.bytes.resize(is_counted.len(), 0);
+        if self.bytes.is_empty() {
+            // The former coordinator has probably died, and its partitions have no primary yet.
+            self.bytes = vec![0; all_partitions().len()];
+            self.uncounted = all_partitions().collect();
+            self.inherited = holdings.iter().map(|(.., it)| it.known_total).max().unwrap_or(0);
+        }
         for (node, report, holding) in holdings {
             self.evicted_keys.insert(*node, holding.evicted_keys);
             for (&(partition, is_partial), &bytes) in report.partitions.iter().zip(&holding.bytes) {
                 let Some(known) = self.bytes.get_mut(usize::from(partition)) else { continue };
                 *known = if is_partial { bytes.max(*known) } else { bytes };
-                is_counted[usize::from(partition)] = !is_partial;
+                if !is_partial && self.uncounted.remove(&partition) {
+                    self.inherited = self.inherited.saturating_sub(bytes);
+                }
             }
         }
-        if is_first {
-            // The former coordinator has probably died, and its partitions have no primary yet.
-            let known_total = holdings.iter().map(|(.., it)| it.known_total).max().unwrap_or(0);
-            let missing = known_total.saturating_sub(sum(self.bytes.iter().copied()));
-            let uncounted = self.bytes.iter_mut().zip(is_counted).filter(|(_, is_counted)| !is_counted);
-            let uncounted = Vec::from_iter(uncounted.map(|(bytes, _)| bytes));
-            let each = missing / uncounted.len().max(1) as u64;
-            uncounted.into_iter().for_each(|bytes| *bytes += each);
-        }
+    }
+
+    /// Returns the bytes of the database. The last uncounted partition may have all the inherited ones.
+    fn total(&self) -> u64 {
+        let partial = sum(self.uncounted.iter().map(|partition| self.bytes[usize::from(*partition)]));
+        let unseen = if self.uncounted.is_empty() { 0 } else { self.inherited.saturating_sub(partial) };
+        sum(self.bytes.iter().copied().chain([unseen]))
     }
 }
 
@@ -175,6 +184,17 @@ mod tests {
             let (_, grant) = budget.decide(CACHE, &reports(nodes))[0];
             assert_eq!((grant.total.bytes, grant.excess), (1_024_000, 0));
         }
+    }
+
+    #[test]
+    fn new_coordinator_keeps_the_room_of_a_large_partition_that_returns_last() {
+        let mut budget = Budget::default();
+        for nodes in [&[(0..512, 500)][..], &[(0..1023, 500)], &[(0..1023, 500), (1023..1024, 512_500)]] {
+            let (_, grant) = budget.decide(CACHE, &reports(nodes))[0];
+            assert_eq!(grant.total.bytes, 1_024_000);
+        }
+        let (_, grant) = budget.decide(CACHE, &reports(&[(0..1024, 500)]))[0];
+        assert_eq!(grant.total.bytes, 512_000);
     }
 
     #[test]
