@@ -58,5 +58,9 @@ caskade_engine::planted_bugs! {
         CrowdScattersOnSlowLinks,
         /// R7: an entry node executes a delegated piece whose answer it has lost, without its receipt.
         LostPieceRunsAgain,
+        /// R14: a new primary replaces the strays of a syncing copy before those of an in-sync one.
+        SyncingCopyGoesFirst,
+        /// R14: a new primary settles its in-sync copies one by one.
+        SettlesCopiesApart,
     }
 }

@@ -162,6 +162,11 @@ impl<A, W, D> Primary<A, W, D> {
         self.recovery.as_ref().is_some_and(Recovery::is_appending)
     }
 
+    /// Returns the in-sync replicas that may still differ from this copy in writes of earlier terms.
+    pub(crate) fn unreconciled(&self) -> Vec<NodeId> {
+        self.recovery.as_ref().map_or_else(Vec::new, |recovery| recovery.unreconciled(&self.followers))
+    }
+
     /// Returns the replicas that must acknowledge every write.
     pub(crate) fn followers(&self) -> &[Follower] {
         &self.followers

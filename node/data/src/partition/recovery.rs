@@ -91,19 +91,23 @@ impl Recovery {
         self.appending
     }
 
+    /// Returns the in-sync replicas whose copies may still differ from the primary's.
+    pub(super) fn unreconciled(&self, followers: &[Follower]) -> Vec<NodeId> {
+        let in_sync = followers.iter().filter(|follower| follower.is_in_sync()).map(Follower::node);
+        in_sync.filter(|node| !self.reconciled.contains(node)).collect()
+    }
+
     /// Returns what to do now; a step that it returns counts as running.
     pub(super) fn next(&mut self, followers: &[Follower]) -> Next {
         if self.step != Step::Due {
             return Next::Wait;
         }
-        let differs =
-            |follower: &&Follower| follower.is_in_sync() && !self.reconciled.contains(&follower.node());
         let step = match self.tails.first() {
             Some(node) => RecoveryStep::FetchTail(*node),
             None if self.appending => return Next::Wait,
             None if self.awaits_start => RecoveryStep::BeginTerm,
-            None => match followers.iter().find(differs) {
-                Some(follower) => RecoveryStep::Reconcile(follower.node()),
+            None => match self.unreconciled(followers).first() {
+                Some(node) => RecoveryStep::Reconcile(*node),
                 None => return Next::Serve,
             },
         };

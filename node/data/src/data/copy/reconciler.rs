@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_engine::Record;
+use caskade_engine::{Record, Version};
 use parking_lot::Mutex;
 
 use super::bequest::LaterBequests;
@@ -32,7 +32,7 @@ use crate::data::shared::Shared;
 use crate::data::tasks::TaskBoard;
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{Follower, Phase, version};
+use crate::partition::{DataBug, Follower, Phase, version};
 
 /// Interval of the checks whether the appends of former roles have ended, and cluster time is known.
 const APPENDS_PAUSE: Duration = Duration::from_millis(5);
@@ -104,6 +104,9 @@ impl Reconciler {
             return Err(CopyError::Lost);
         }
         let transfer = self.transfers.begin(partition, term, node)?;
+        if transfer.unmerged.is_some() {
+            self.check_reconciled(transfer)?;
+        }
         self.rejoiner.merge(transfer).await?;
         if self.shared.state().is_of_another_branch(node, partition) {
             // It cannot be made equal: one version may have other contents there. `CaughtUp` empties such a
@@ -134,25 +137,45 @@ impl Reconciler {
         found.flatten().unwrap_or(false)
     }
 
-    async fn send_differences(
-        self: &Arc<Self>,
+    /// Checks that a write for a syncing replica may be ordered. It reaches all followers, and would replace
+    /// a part of an atomic write on an in-sync one that still has strays (rule R14).
+    fn check_reconciled(&self, Transfer { partition, term, .. }: Transfer) -> Result<(), CopyError> {
+        let unreconciled = self.cells.with_primary(partition, term, |primary| primary.unreconciled());
+        if unreconciled.ok_or(CopyError::Void)?.is_empty() || DataBug::SyncingCopyGoesFirst.is_planted() {
+            Ok(())
+        } else {
+            Err(CopyError::Unreconciled)
+        }
+    }
+
+    /// Returns the differences between this copy and an in-sync replica with another digest.
+    pub(super) async fn differences_of_in_sync(
+        &self,
         transfer: Transfer,
         digests: Compared,
-        sent: &mut Sent,
-        may_defer: bool,
-    ) -> Result<(), CopyError> {
-        let Transfer { partition, term, node, .. } = transfer;
-        let settled = self.cells.with_primary(partition, term, |primary| version(term, primary.published()));
-        let settled = settled.ok_or(CopyError::Void)?;
-        if self.is_in_sync(transfer)
-            && let Some(Stretch { mine, theirs }) = self.transfers.newest_records(transfer, digests).await?
-        {
+    ) -> Result<Differences, CopyError> {
+        let settled = self.newest_published(transfer)?;
+        if let Some(Stretch { mine, theirs }) = self.transfers.newest_records(transfer, digests).await? {
+            let Transfer { partition, node, .. } = transfer;
             tracing::debug!(partition, %node, "the copies differ only in their newest records");
-            return self.settle_differences(transfer, &compare(&mine, &theirs, settled)).await;
+            return Ok(compare(&mine, &theirs, settled));
         }
-        let (mut listing, mut differences) = (self.transfers.listing(transfer), Differences::default());
-        let mut tally =
-            may_defer.then(|| Tally::new(&self.shared.engine.partition_stats(partition), settled));
+        self.list_differences(transfer, settled, None).await
+    }
+
+    fn newest_published(&self, Transfer { partition, term, .. }: Transfer) -> Result<Version, CopyError> {
+        let newest = self.cells.with_primary(partition, term, |primary| version(term, primary.published()));
+        newest.ok_or(CopyError::Void)
+    }
+
+    async fn list_differences(
+        &self,
+        transfer: Transfer,
+        settled: Version,
+        mut tally: Option<&mut Tally>,
+    ) -> Result<Differences, CopyError> {
+        let mut listing = self.transfers.listing(transfer);
+        let mut differences = Differences::default();
         while let Some(Stretch { mine, theirs }) = listing.next().await? {
             let found = compare(&mine, &theirs, settled);
             if let Some(tally) = &mut tally {
@@ -160,6 +183,25 @@ impl Reconciler {
             }
             differences.extend(found);
         }
+        Ok(differences)
+    }
+
+    async fn send_differences(
+        self: &Arc<Self>,
+        transfer: Transfer,
+        digests: Compared,
+        sent: &mut Sent,
+        may_defer: bool,
+    ) -> Result<(), CopyError> {
+        if self.is_in_sync(transfer) {
+            let differences = self.differences_of_in_sync(transfer, digests).await?;
+            return self.settle_differences(transfer, &differences).await;
+        }
+        let partition = transfer.partition;
+        let settled = self.newest_published(transfer)?;
+        let mut tally =
+            may_defer.then(|| Tally::new(&self.shared.engine.partition_stats(partition), settled));
+        let differences = self.list_differences(transfer, settled, tally.as_mut()).await?;
         if self.is_in_sync(transfer) {
             return self.settle_differences(transfer, &differences).await;
         }
@@ -180,6 +222,7 @@ impl Reconciler {
     /// Supersedes keys and waits for their publication, so that the pending writes stay few.
     async fn supersede_all(self: &Arc<Self>, transfer: Transfer, keys: Vec<Bytes>) -> Result<(), CopyError> {
         let Transfer { partition, term, .. } = transfer;
+        self.check_reconciled(transfer)?;
         self.transfers.warm(&keys).await;
         for key in keys {
             self.supersede(partition, term, key)?;

@@ -15,7 +15,7 @@ use super::reconciler::Reconciler;
 use super::transfer::{CopyError, ROOM_PAUSE, Transfer};
 use crate::id::{Partition, Term};
 use crate::kv::Effect;
-use crate::partition::{BATCH_BYTES_MAX, Phase, SEQUENCE_MAX, batch_bytes, record};
+use crate::partition::{BATCH_BYTES_MAX, DataBug, Phase, SEQUENCE_MAX, batch_bytes, record};
 
 impl Reconciler {
     /// Settles the differences between this primary and an in-sync replica.
@@ -25,7 +25,13 @@ impl Reconciler {
         differences: &Differences,
     ) -> Result<(), CopyError> {
         let Transfer { partition, term, .. } = transfer;
-        let keys = self.differing_keys(transfer, differences).await?;
+        let mut keys = self.differing_keys(transfer, differences).await?;
+        if !keys.is_empty() && !DataBug::SettlesCopiesApart.is_planted() {
+            keys.extend(self.differing_keys_of_others(transfer).await?);
+        }
+        // Two keys at one position are found at each of its differences.
+        keys.sort_unstable();
+        keys.dedup();
         self.transfers.warm(&keys).await;
         while self.shared.has_many_writes() {
             tokio::time::sleep(ROOM_PAUSE).await;
@@ -51,9 +57,26 @@ impl Reconciler {
         let mut keys = self.transfers.own_keys(transfer.partition, send).await?;
         keys.extend(self.transfers.own_keys(transfer.partition, supersede).await?);
         keys.extend(self.transfers.keys_of(transfer, supersede_unknown).await?);
-        // Two keys at one position are found at each of its differences.
-        keys.sort_unstable();
-        keys.dedup();
+        Ok(keys)
+    }
+
+    /// Returns the keys in which the other in-sync replicas of a new primary differ. The write reaches
+    /// them, too, and without these keys it would replace a part of an atomic write there.
+    async fn differing_keys_of_others(
+        self: &Arc<Self>,
+        Transfer { partition, term, node, .. }: Transfer,
+    ) -> Result<Vec<Bytes>, CopyError> {
+        let unreconciled = self.cells.with_primary(partition, term, |primary| primary.unreconciled());
+        let mut keys: Vec<Bytes> = Vec::new();
+        for other in unreconciled.ok_or(CopyError::Void)?.into_iter().filter(|other| *other != node) {
+            let transfer = self.transfers.begin(partition, term, other)?;
+            let digests = self.transfers.compare_digests(partition, term, other).await?;
+            if digests.mine != digests.theirs {
+                let differences = self.differences_of_in_sync(transfer, digests).await?;
+                keys.extend(self.differing_keys(transfer, &differences).await?);
+                self.doubt_history(transfer).await?;
+            }
+        }
         Ok(keys)
     }
 

@@ -61,6 +61,8 @@ pub(crate) enum CopyError {
     Paused,
     #[error("the copies differ in more records than one write can carry")]
     TooMuch,
+    #[error("an in-sync replica must be reconciled first")]
+    Unreconciled,
     #[error("the replica lacks a large share of the partition, which a pass over the files may send")]
     Deferred(Box<(Transfer, Lacking)>),
 }

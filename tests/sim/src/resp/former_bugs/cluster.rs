@@ -116,9 +116,14 @@ impl SceneCluster {
 
     /// Returns a new key, its primary and its follower. Neither is the coordinator, so the log outlasts them.
     pub(super) fn key_beside_coordinator(&self) -> (String, [usize; 2]) {
+        self.key_with_copies()
+    }
+
+    /// Does the same for any number of copies.
+    pub(super) fn key_with_copies<const COPIES: usize>(&self) -> (String, [usize; COPIES]) {
         loop {
             let key = format!("k{}", self.site.next_number());
-            if let Ok(copies) = <[usize; 2]>::try_from(self.site.copies_of(&key).1)
+            if let Ok(copies) = <[usize; COPIES]>::try_from(self.site.copies_of(&key).1)
                 && !copies.contains(&self.coordinator())
             {
                 return (key, copies);

@@ -121,3 +121,67 @@ pub(super) async fn append_fails_before_the_copy_of_its_key(
     let is_prefix = [[1, 0], [2, 0], [2, 2]].iter().any(|it| found == Reply::List(it.map(Reply::Int).into()));
     demand(is_prefix, || format!("the source and its copy have the lengths {found:?}"))
 }
+
+/// Returns a cluster with so many copies, two keys of one partition, and its nodes. None is the coordinator.
+async fn form_with_pair<const COPIES: usize>(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(SceneCluster, [String; 2], [usize; COPIES]), String> {
+    let mut settings = Settings::default();
+    settings.replicas = COPIES as _;
+    let cluster = SceneCluster::form(rng, traces, 5, settings).await?;
+    let (tag, copies) = cluster.key_with_copies();
+    let [x, y] = ["x", "y"].map(|name| format!("{{{tag}}}{name}"));
+    cluster.ask(0, &format!("MSET {x} old {y} old")).await?;
+    Ok((cluster, [x, y], copies))
+}
+
+/// Checks for a while that a follower has the write of the value `pair` for both keys, or for none.
+async fn watch_pair(cluster: &SceneCluster, follower: usize, keys: &[String; 2]) -> Result<(), String> {
+    let store = cluster.plane(follower)?.engine().clone();
+    let has_it = |key: &String| {
+        store.read(key.as_bytes()).ok().flatten().and_then(|it| it.value).is_some_and(|it| it == "pair")
+    };
+    demand(keys.iter().all(has_it), || "the follower lacks the stray".to_owned())?;
+    let is_replaced = || !keys.iter().all(has_it);
+    cluster.until("the stray is replaced", is_replaced).await?;
+    demand(!keys.iter().any(has_it), || "an in-sync copy has half of an MSET".to_owned())?;
+    cluster.wait_whole().await
+}
+
+pub(super) async fn former_primary_returns_before_a_follower_is_reconciled(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, keys, [former, primary, follower]) = form_with_pair(rng, traces).await?;
+    let [x, y] = &keys;
+    cluster.apply(&[Fault::Block(former, primary)]);
+    let _first = cluster.send(former, &format!("SET {x} single"))?;
+    sleep_ms(50).await;
+    // Only the follower stores the second write.
+    cluster.apply(&[Fault::WriteFindsNoRoom(former)]);
+    let _second = cluster.send(former, &format!("MSET {x} pair {y} pair"))?;
+    sleep_ms(10).await;
+    cluster.kill_blocked([former, primary]);
+    let [from, to] = [follower, primary].map(|node| cluster.id(node));
+    cluster.world().network.delay_link(from, to, Duration::from_millis(150));
+    cluster.apply(&[Fault::Restart(former)]);
+    watch_pair(&cluster, follower, &keys).await
+}
+
+pub(super) async fn two_followers_have_different_strays(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, keys, [former, primary, first, second]) = form_with_pair(rng, traces).await?;
+    let [x, y] = &keys;
+    cluster.apply(&[Fault::Block(former, primary)]);
+    let _first = cluster.send(former, &format!("SET {x} single"))?;
+    sleep_ms(50).await;
+    cluster.apply(&[Fault::Block(former, first)]);
+    let _second = cluster.send(former, &format!("MSET {x} pair {y} pair"))?;
+    sleep_ms(50).await;
+    cluster.kill_blocked([former, primary]);
+    cluster.apply(&[Fault::Open(former, first)]);
+    watch_pair(&cluster, second, &keys).await
+}
