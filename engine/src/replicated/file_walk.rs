@@ -2,7 +2,7 @@
 
 use super::{LiveEntry, Store};
 use crate::data_file::Stored;
-use crate::keydir::Listed;
+use crate::keydir::{DueCursor, Listed};
 use crate::record::Record;
 use crate::scan::POSITION_STEP;
 use crate::slots::Partition;
@@ -47,6 +47,29 @@ impl<T: Copy> FileWalk<T> {
                 store.0.keydir.page(partition, from, LISTED_PER_STEP, POSITION_STEP, Listed::Of(space));
             self.wanted.extend(entries.into_iter().filter_map(|it| Some((it, note(&LiveEntry::of(&it))?))));
         }
+    }
+
+    /// Adds the records of a space that expire up to `until_ms`, among the first `limit` due ones of their
+    /// partition. Returns the number of those that it has examined. Reads no disk.
+    pub fn add_due(
+        &mut self,
+        store: &Store,
+        (partition, space): (Partition, Space),
+        (until_ms, limit): (u64, usize),
+        note: T,
+    ) -> usize {
+        let keydir = &store.0.keydir;
+        let mut next = Some(DueCursor::default());
+        let mut positions: Vec<u64> = Vec::new();
+        while let Some(from) = next.filter(|_| positions.len() < limit) {
+            next =
+                keydir.due_step(partition, until_ms, from, LISTED_PER_STEP, |it| positions.push(it.position));
+        }
+        for position in &positions {
+            let found = keydir.entries_in(partition, space, *position);
+            self.wanted.extend(found.as_slice().iter().filter(|it| it.expires()).map(|it| (*it, note)));
+        }
+        positions.len()
     }
 
     /// Adds the record of a key, and those of others at its position. Returns their number. Reads no disk.

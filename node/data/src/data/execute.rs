@@ -10,7 +10,7 @@ use caskade_engine::cold::Loaded;
 use caskade_engine::replicated::{Outline, PREFETCH_GROUP, position_of, prefetch_to_write};
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::{PARTITIONS, partition_of};
-use caskade_engine::spaces::{Space, alarm_key, is_internal, is_receipt, space_of};
+use caskade_engine::spaces::{Space, alarm_key, is_alarm, is_internal, is_receipt, space_of};
 use caskade_engine::{ReadError, Record};
 use smallvec::SmallVec;
 
@@ -42,7 +42,7 @@ pub(super) type Executed = partition::Executed<Reply, ReadError>;
 /// The records that an execution may read under the partition's lock.
 #[derive(Clone, Copy)]
 pub(super) enum Readable<'a> {
-    /// Of clients' keys, pages and receipts only those in the page cache. The callers load the others first.
+    /// Of clients' keys, pages, alarms and receipts only those in the page cache. The callers load the others first.
     Cache,
     /// The same, and those of these that are still the newest.
     Loaded(&'a Loaded),
@@ -118,7 +118,7 @@ impl Surroundings for Here<'_> {
             _ if is_receipt(key) && !engine.is_live(key) && !self.shared.damage.is_in(self.partition) => {
                 Ok(None)
             }
-            Readable::Cache | Readable::Loaded(_) if is_receipt(key) => {
+            Readable::Cache | Readable::Loaded(_) if is_receipt(key) || is_alarm(key) => {
                 engine.read_cached(key).ok_or(Unknown::Cold)?
             }
             _ => engine.read(key),
@@ -418,7 +418,7 @@ impl Cells {
         let engine = &self.shared.engine;
         let key = journal_key(partition);
         let is_unloaded = match readable {
-            Readable::Cache => true,
+            Readable::Cache | Readable::Known(_) => true,
             Readable::Loaded(loaded) => engine.read_loaded(&key, loaded).is_none(),
             _ => false,
         };

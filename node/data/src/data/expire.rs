@@ -4,7 +4,10 @@
 //! such partition a [`Pass`]. The passes take turns. A *worker* orders a *wave* of their steps, and waits for
 //! its publication, so the writes of clients never queue behind more than a wave of each worker. A backlog
 //! that keeps growing gets more workers (rule R27). A node with nothing due runs no task and reads no record.
+//!
+//! Passes that would meet many cold alarms wait for a walk over these, which takes turns with the others.
 
+mod cold_alarms;
 mod pass;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,8 +16,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use caskade_engine::slots::{PARTITIONS, all_partitions};
+use caskade_engine::spaces::Space;
 use parking_lot::Mutex;
 
+use self::cold_alarms::{ALARMS_MIN, ColdAlarms};
 use self::pass::{Pass, Wave};
 use super::cells::Cells;
 use crate::api::backlog::{Backlog, Job};
@@ -41,6 +46,8 @@ const LEARNED_PER_STEP: usize = 128;
 /// Time for which a primary serves before it ends receipts. After an outage, the confirmations that have
 /// waited at their entry nodes arrive first (rule R21).
 const RECEIPT_GRACE_MS: u64 = 5_000;
+/// Due records for which a search for cold alarms delays the next one by a millisecond.
+const LISTED_PER_MS: u64 = 100;
 /// Keys that a round examines under [`Mutation::ExpireByWalk`].
 const WALKED_KEYS: usize = 64;
 
@@ -68,6 +75,13 @@ impl Workers {
     }
 }
 
+/// Something in which a worker takes steps.
+enum Turn {
+    Pass(Pass),
+    /// With the passes that wait for its end.
+    Alarms(Box<ColdAlarms>, Vec<Pass>),
+}
+
 /// The state of the expiry. Nobody takes a partition's lock while holding its lock.
 #[derive(Default)]
 struct State {
@@ -76,7 +90,14 @@ struct State {
     /// The partitions with an unfinished pass.
     in_pass: BTreeSet<Partition>,
     /// Those passes in which no worker takes a step now.
-    waiting: VecDeque<Pass>,
+    waiting: VecDeque<Turn>,
+    /// The partitions whose passes wait for a walk over alarms, or have done so. No further walk begins
+    /// before these end, so that keys and receipts have their turn.
+    behind_alarms: BTreeSet<Partition>,
+    /// Whether a round has found so much due that a worker should search for cold alarms.
+    is_search_due: bool,
+    /// Monotonic time before which no such search begins.
+    search_rest_ms: u64,
     workers: Workers,
     /// Partition and position of the walk of [`Mutation::ExpireByWalk`].
     walked_to: (Partition, u64),
@@ -142,6 +163,7 @@ impl Expiry {
     fn add_workers(&self, backlog: Backlog) -> usize {
         let mut state = self.state.lock();
         state.workers.note(backlog);
+        state.is_search_due = backlog.amount >= ALARMS_MIN;
         let wanted = if state.in_pass.is_empty() { 0 } else { 1 + state.workers.further };
         let added = wanted.saturating_sub(state.workers.running);
         state.workers.running += added;
@@ -162,7 +184,7 @@ impl Expiry {
         let mut state = self.state.lock();
         let since_ms = state.served_since_ms.get(&partition).copied().unwrap_or(now_ms);
         if state.in_pass.insert(partition) {
-            state.waiting.push_back(create(now_ms >= since_ms + RECEIPT_GRACE_MS));
+            state.waiting.push_back(Turn::Pass(create(now_ms >= since_ms + RECEIPT_GRACE_MS)));
         }
     }
 
@@ -194,18 +216,60 @@ impl Expiry {
         if self.cells.shared.databases.present().is_paused {
             return wave;
         }
+        self.search_cold_alarms();
         // The passes wait for the end of a pause. Pauses come each second, so all rounds could fall into one.
         while wave.records < WAVE_RECORDS_MAX && host.monotonic_ms() < end_ms && !self.cells.pauses_writes() {
-            let Some(mut pass) = self.state.lock().waiting.pop_front() else { break };
-            let continues = pass.step(&self.cells, &mut wave);
+            let Some(mut turn) = self.state.lock().waiting.pop_front() else { break };
+            let continues = match &mut turn {
+                Turn::Pass(pass) => pass.step(&self.cells, &mut wave),
+                Turn::Alarms(alarms, _) => alarms.step(&self.cells, &mut wave),
+            };
             let mut state = self.state.lock();
-            if continues {
-                state.waiting.push_back(pass);
-            } else {
-                state.in_pass.remove(&pass.partition());
+            match turn {
+                _ if continues => state.waiting.push_back(turn),
+                Turn::Pass(pass) => {
+                    state.in_pass.remove(&pass.partition());
+                    state.behind_alarms.remove(&pass.partition());
+                }
+                Turn::Alarms(_, passes) => {
+                    state.waiting.extend(passes.into_iter().map(Turn::Pass));
+                    // The alarms of this wave stay due until it is published.
+                    break;
+                }
             }
         }
         wave
+    }
+
+    /// Puts a walk before the passes that would meet many cold alarms. Blocks.
+    fn search_cold_alarms(&self) {
+        let shared = &self.cells.shared;
+        let now_ms = shared.host.monotonic_ms();
+        let mut state = self.state.lock();
+        if !state.behind_alarms.is_empty()
+            || now_ms < state.search_rest_ms
+            || !std::mem::take(&mut state.is_search_due)
+        {
+            return;
+        }
+        let mut partitions = Vec::from_iter(state.in_pass.iter().copied());
+        drop(state);
+        partitions.retain(|it| shared.engine.space_stats(*it, Space::Other).expiring_keys > 0);
+        let (listed, alarms) = ColdAlarms::begin(&shared.engine, &partitions, shared.time.now_ms());
+        let mut state = self.state.lock();
+        state.search_rest_ms = now_ms + listed as u64 / LISTED_PER_MS;
+        let Some(alarms) = alarms.filter(|_| state.behind_alarms.is_empty()) else { return };
+        let mut passes: Vec<Pass> = Vec::new();
+        for turn in std::mem::take(&mut state.waiting) {
+            match turn {
+                Turn::Pass(pass) if partitions.binary_search(&pass.partition()).is_ok() => passes.push(pass),
+                other => state.waiting.push_back(other),
+            }
+        }
+        if !passes.is_empty() {
+            state.behind_alarms.extend(passes.iter().map(Pass::partition));
+            state.waiting.push_back(Turn::Alarms(Box::new(alarms), passes));
+        }
     }
 
     /// Learns the expiries that the hints of a release do not state.

@@ -72,6 +72,7 @@ const CASES: &[(&str, Course)] = cases! {
     "eviction" => jobs::eviction,
     "FLUSHDB FLUSHALL" => walks::flush,
     "expiry" => jobs::expiry,
+    "expiry" => jobs::expiry_of_fields,
     "expiry" => jobs::receipts,
     "transactions" => jobs::journals,
 };
@@ -81,6 +82,7 @@ const CASES_OF_HASHES: &[(&str, Course)] = cases! {
     "sweep" => collections::sweep,
     "eviction" => collections::first_count,
     "restore sweep" => collections::undo,
+    "expiry" => collections::expiry_of_fields,
     "expiry sweep" => collections::expiry,
 };
 

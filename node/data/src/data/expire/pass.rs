@@ -27,9 +27,11 @@ const KEY_BYTES_PER_RECORD: usize = 256;
 /// Records of a wave for which the write of an alarm or a receipt counts. It may change pages.
 const RECORDS_PER_SINGLE: u64 = 8;
 
+type Answer = oneshot::Receiver<Result<Outcome, Failure>>;
+
 /// A write that a step has ordered.
 struct Ordered {
-    answer: oneshot::Receiver<Result<Outcome, Failure>>,
+    answer: Answer,
     /// Its partition, if more is likely to be due there after it.
     busy: Option<Partition>,
 }
@@ -43,6 +45,12 @@ pub(super) struct Wave {
 }
 
 impl Wave {
+    /// Adds the write of an alarm or a receipt. `busy`: see [`Ordered::busy`].
+    pub(super) fn add_single(&mut self, answer: Answer, busy: Option<Partition>) {
+        self.records += RECORDS_PER_SINGLE;
+        self.writes.push(Ordered { answer, busy });
+    }
+
     /// Waits until each write is published or has failed. Returns the partitions in which more may be due.
     pub(super) async fn published(self) -> BTreeSet<Partition> {
         let mut partitions = BTreeSet::new();
@@ -160,8 +168,7 @@ impl Pass {
         let operation = Operation { key, action };
         let executed = cells.execute_loading(self.partition, &operation, Reply::Local(sender));
         if matches!(executed, Executed::Ordered) {
-            wave.records += RECORDS_PER_SINGLE;
-            wave.writes.push(Ordered { answer, busy });
+            wave.add_single(answer, busy);
         }
     }
 }

@@ -4,7 +4,7 @@ use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::Space;
 
-use super::jobs::sum;
+use super::jobs::{expire_fields, sum};
 use super::walks::{begin_history, set_back};
 use super::{ColdCluster, HASHES, texts};
 use crate::resp::former_bugs::cluster::sleep_ms;
@@ -66,6 +66,12 @@ pub(super) async fn undo(cluster: &ColdCluster) -> Result<(), String> {
     cluster.until("the replaced pages are freed", || anchors(cluster) == HASHES).await?;
     cluster.scene.world().keep_whole_histories(0);
     Ok(())
+}
+
+pub(super) async fn expiry_of_fields(cluster: &ColdCluster) -> Result<(), String> {
+    expire_fields(cluster, HASHES, "hash", "7", false).await?;
+    let left = cluster.ask("HLEN hash:0").await?;
+    demand(left == Reply::Int(FIELDS as i64 - 1), || format!("a hash has {left:?} fields"))
 }
 
 pub(super) async fn expiry(cluster: &ColdCluster) -> Result<(), String> {

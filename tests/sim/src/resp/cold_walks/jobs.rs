@@ -1,6 +1,8 @@
 //! The background jobs of the nodes. Each case gives its jobs work for all keys, and waits until it is done.
 
 use caskade_engine::replicated::Store;
+use caskade_engine::slots::all_partitions;
+use caskade_engine::spaces::Space;
 use futures::future::try_join_all;
 
 use super::{ColdCluster, KEYS, VALUE_BYTES, texts};
@@ -171,4 +173,33 @@ pub(super) async fn expiry(cluster: &ColdCluster) -> Result<(), String> {
     demand(stored == 2 * KEYS as u64, || format!("the nodes have {stored} keys before any is due"))?;
     sleep_ms(20_000).await;
     cluster.until("all keys have expired", || sum(cluster, Store::client_keys) == 0).await
+}
+
+/// Lets a field of so many cold hashes expire at one moment, and waits until their alarms are answered.
+pub(super) async fn expire_fields(
+    cluster: &ColdCluster,
+    count: usize,
+    name: &str,
+    field: &str,
+    are_alarms_cold: bool,
+) -> Result<(), String> {
+    let of_store =
+        |store: &Store| all_partitions().map(|it| store.space_stats(it, Space::Other).expiring_keys).sum();
+    let at_ms = cluster.scene.plane(0)?.cluster_ms() + 60_000;
+    cluster.for_keys(count, |key| format!("HPEXPIREAT {name}:{key} {at_ms} FIELDS 1 {field}")).await?;
+    sleep_ms(30_000).await;
+    cluster.cool();
+    if are_alarms_cold {
+        cluster.evict();
+    }
+    let alarms = sum(cluster, of_store);
+    demand(alarms >= 2 * count as u64, || format!("the nodes have {alarms} alarms before any is due"))?;
+    cluster.until("all fields have expired", || sum(cluster, of_store) == 0).await
+}
+
+pub(super) async fn expiry_of_fields(cluster: &ColdCluster) -> Result<(), String> {
+    cluster.for_keys(KEYS, |key| format!("HSET key:{key} short 1 long {key:0VALUE_BYTES$}")).await?;
+    expire_fields(cluster, KEYS, "key", "short", true).await?;
+    let left = cluster.ask("HLEN key:0").await?;
+    demand(left == Reply::Int(1), || format!("a hash has {left:?} fields"))
 }
