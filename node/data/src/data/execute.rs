@@ -42,7 +42,8 @@ pub(super) type Executed = partition::Executed<Reply, ReadError>;
 /// The records that an execution may read under the partition's lock.
 #[derive(Clone, Copy)]
 pub(super) enum Readable<'a> {
-    /// Of clients' keys, pages, alarms and receipts only those in the page cache. The callers load the others first.
+    /// Of clients' keys, pages, alarms and receipts only those in the page cache. The callers load the others
+    /// first.
     Cache,
     /// The same, and those of these that are still the newest.
     Loaded(&'a Loaded),
