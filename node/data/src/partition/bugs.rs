@@ -62,5 +62,7 @@ caskade_engine::planted_bugs! {
         SyncingCopyGoesFirst,
         /// R14: a new primary settles its in-sync copies one by one.
         SettlesCopiesApart,
+        /// R24: the first node that adopts a lowered limit evicts the excess of all.
+        FirstNodeEvictsAll,
     }
 }

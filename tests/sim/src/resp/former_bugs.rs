@@ -71,6 +71,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::HotKeysSplitQueues => crowds::pipelines_of_all_nodes_share_their_locks_and_votes,
     DataBug::CrowdScattersOnSlowLinks => crowds::crowd_forms_on_slow_links,
     DataBug::LostPieceRunsAgain => crowds::node_fails_with_the_pieces_of_others,
+    DataBug::FirstNodeEvictsAll => requests::one_node_learns_of_a_lowered_limit_first,
     DataBug::ListsWithoutState => requests::new_node_lists_another_database,
     DataBug::DatesByGuess => requests::rebooted_node_with_a_wrong_clock_dies_at_a_pop,
     DataBug::NewMemberMissesSilently => requests::node_publishes_before_it_knows_a_new_member,

@@ -13,11 +13,12 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::budget::Budget;
-use super::message::{CapacityRequest, Report, Round};
+use super::message::{CapacityRequest, Grant, Report, Round};
 use super::steward::Steward;
 use crate::data::message::{Answer, Request};
 use crate::data::shared::{Accounts, Shared};
-use crate::id::NodeId;
+use crate::id::{Epoch, NodeId};
+use crate::partition::DataBug;
 
 /// Pause between two rounds while nodes evict or use up their allowances. It doubles with each calm round.
 const ROUND_PAUSE_MS_MIN: u64 = 4;
@@ -33,6 +34,11 @@ pub(super) struct Rounds {
     /// The messages of the next round.
     next: BTreeMap<NodeId, Round>,
     pause_ms: u64,
+    /// Epoch of the limits of the last round.
+    since: Option<Epoch>,
+    /// Monotonic time until which evictions wait for all nodes to adopt changed limits. Otherwise the first
+    /// one would evict the excess of all, and its hot keys with it.
+    adopted_by_ms: u64,
 }
 
 impl Rounds {
@@ -47,9 +53,16 @@ impl Rounds {
             let report = timeout(REPORT_WAIT, report_of(shared, own, node, round));
             async move { Some((node, report.await.ok()??)) }
         };
+        if self.since.replace(accounts.since).is_some_and(|former| former != accounts.since) {
+            self.adopted_by_ms = shared.host.monotonic_ms() + REPORT_WAIT.as_millis() as u64;
+        }
         let nodes = state.members.keys().copied().filter(|node| state.is_up(*node));
-        let reports = join_all(nodes.map(ask)).await.into_iter().flatten().collect();
-        self.decide(&accounts, &reports);
+        let answers = join_all(nodes.map(ask)).await;
+        if answers.iter().all(Option::is_some) || DataBug::FirstNodeEvictsAll.is_planted() {
+            self.adopted_by_ms = 0;
+        }
+        let reports = answers.into_iter().flatten().collect();
+        self.decide(&accounts, &reports, shared.host.monotonic_ms() >= self.adopted_by_ms);
         let is_busy = reports.iter().any(|(node, report)| {
             !sent.contains_key(node) || self.next.get(node).is_some_and(|next| is_urgent(report, next))
         });
@@ -59,7 +72,7 @@ impl Rounds {
         Duration::from_millis(self.pause_ms.max(state.members.len() as u64))
     }
 
-    fn decide(&mut self, accounts: &Accounts, reports: &BTreeMap<NodeId, Report>) {
+    fn decide(&mut self, accounts: &Accounts, reports: &BTreeMap<NodeId, Report>, may_evict: bool) {
         self.budgets.retain(|database, _| accounts.all.contains_key(database));
         for (node, report) in reports {
             self.next
@@ -68,6 +81,7 @@ impl Rounds {
         for (&database, account) in accounts.all.iter().filter(|_| !reports.is_empty()) {
             let budget = self.budgets.entry(database).or_default();
             for (node, grant) in budget.decide((database, account.limit), reports) {
+                let grant = if may_evict { grant } else { Grant { excess: 0, ..grant } };
                 self.next.entry(node).or_default().grants.insert(database, grant);
             }
         }

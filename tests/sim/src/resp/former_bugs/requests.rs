@@ -92,3 +92,34 @@ pub(super) async fn node_publishes_before_it_knows_a_new_member(
     let ended = timeout(Duration::from_secs(10), subscriber.read()).await;
     demand(ended.is_ok(), || "the subscriber gets no message, and stays connected".to_owned())
 }
+
+pub(super) async fn one_node_learns_of_a_lowered_limit_first(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    const HOT_KEYS: usize = 20;
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let first = cluster.coordinator();
+    let mut tags = (0..).map(|number: u32| format!("{{hot{number}}}"));
+    let tag = tags.find(|tag| cluster.site.copies_of(tag).1[0] == first).unwrap_or_default();
+    let hot = Vec::from_iter((0..HOT_KEYS).map(|number| format!("{tag}{number}")));
+    let value = "v".repeat(1_000);
+    cluster.ask(first, "CASK.DATABASES LIMIT 0 100M allkeys-lru").await?;
+    for key in hot.iter().cloned().chain((0..400).map(|number| format!("cold{number}"))) {
+        cluster.ask(first, &format!("SET {key} {value}")).await?;
+    }
+    sleep_ms(1_500).await;
+    cluster.ask(first, &format!("MGET {}", hot.join(" "))).await?;
+    sleep_ms(1_500).await;
+
+    let others = (0..3).filter(|node| *node != first);
+    others.clone().for_each(|node| cluster.hold_states(node, true));
+    let _lowering = cluster.send(first, "CASK.DATABASES LIMIT 0 100000 allkeys-lru")?;
+    sleep_ms(600).await;
+    others.for_each(|node| cluster.hold_states(node, false));
+    sleep_ms(3_000).await;
+    let all = cluster.ask(first, "DBSIZE").await?;
+    demand(matches!(all, Reply::Int(..=110)), || format!("the cache still has {all:?} keys"))?;
+    let left = cluster.ask(first, &format!("EXISTS {}", hot.join(" "))).await?;
+    demand(left == Reply::Int(HOT_KEYS as i64), || format!("{left:?} of the hot keys are left"))
+}
