@@ -9,7 +9,6 @@ use tokio::time::sleep;
 use super::cache::{Cache, LIMIT};
 use crate::resp::reply::{Reply, lines};
 use crate::resp::wire::TRIES;
-use crate::settings::{self, Choice};
 use crate::together;
 
 /// Time within which all nodes know the size of a database.
@@ -122,8 +121,8 @@ pub(crate) async fn quota(cache: &Cache) -> Result<(), String> {
 /// Checks that evictions continue without a node, but not for ever.
 pub(crate) async fn absence(cache: &Cache, node: usize) -> Result<(), String> {
     cache.limit(LIMIT, "allkeys-lru").await?;
-    // Beside a witness, the node that is left has no follower, so the cache fills beforehand.
-    let takes_no_write = settings::has(Choice::DemandedFollower) && settings::has(Choice::Witness);
+    // If the absence stops all writes, the cache fills beforehand.
+    let takes_no_write = Cache::needs_all_nodes();
     for _ in 0..if takes_no_write { 100 } else { 0 } {
         cache.insist(&cache.new_keys(1)).await?;
     }
