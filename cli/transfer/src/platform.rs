@@ -1,4 +1,4 @@
-//! The facts about processes that only Linux reports, and their portable twin.
+//! The facts about processes and files that only Linux reports, and their portable twin.
 //!
 //! The twin serves macOS, and Linux with `--cfg caskade_portable`. Both have the same items.
 

@@ -1,13 +1,16 @@
 //! Writes all keys of a cluster, or of a stopped node's store, into a file that other programs read.
 //!
 //! The keys of a cluster are first copied into a store, as they are at one moment; a repeated command
-//! continues that copy. Memory holds the index of that store and one page. A file gets its name when it is
-//! complete and synced, and replaces no other file. An output that ends early ends within a record.
+//! continues that copy. Memory holds the index of that store and one bucket of [`page_spool`]. A file gets its
+//! name when it is complete and synced, and replaces no other file. An output that ends early ends within a
+//! record.
 
 mod commands;
 mod encoder;
 pub mod follow;
 mod json;
+mod keys;
+mod page_spool;
 mod records;
 mod sink;
 mod workplace;
@@ -15,129 +18,35 @@ mod workplace;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail};
 use caskade_api::databases::Databases;
 use caskade_api::{Status, escape};
 use caskade_client::target::TargetArgs;
-use caskade_commands::dump;
+use caskade_engine::Record;
 use caskade_engine::options::Budget;
-use caskade_engine::replicated::Store;
-use caskade_engine::slots::{Partition, all_partitions};
-use caskade_engine::spaces::{Database, Space, client_key, space_of};
-use caskade_engine::{Record, Version};
-use caskade_kv::collection::{Kind, name_of};
+use caskade_kv::collection::name_of;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use self::encoder::{Encoder, Survey, torso};
 pub(crate) use self::json::line;
-use self::records::Order;
+use self::keys::Keys;
+use self::page_spool::PageSpool;
 use self::sink::Sink;
 use self::workplace::{Job, Workplace};
 use crate::args::{ExportArgs, Form};
 use crate::backup::setup::Part;
 use crate::client::{Addr, Client};
 use crate::clock::block_in_place;
-use crate::collections::names::number_of;
-use crate::collections::{self, StoredPages, head_of};
 use crate::exit::Exit;
-use crate::mirror::{self, Mirror};
-use crate::output::{Output, bar, count};
-use crate::read_only;
+use crate::output::{Output, count};
 use crate::store::store_in;
+use crate::{collections, mirror, read_only};
 
 /// Maximum number of copies of a cluster whose databases are swapped meanwhile.
 const COPIES_MAX: u32 = 10;
-
-/// The keys of an export, in a store that nothing changes any more.
-#[derive(Clone)]
-struct Keys {
-    store: Store,
-    prefix: Arc<[u8]>,
-    /// The numbers by which clients know the stored databases.
-    databases: Databases,
-    /// The one database that is exported, as database 0; `None`: all are.
-    only: Option<Database>,
-    /// Time up to which keys have expired, in milliseconds since 1970; 0: unknown.
-    time_ms: u64,
-    /// Whether keys are missing, or older than they were.
-    is_damaged: bool,
-    /// Whether the store is a node's, of which the readable keys are better than none.
-    is_rescue: bool,
-}
-
-impl Keys {
-    /// Returns the database that a stored key has in the output; `None` if it is not exported.
-    fn database_of(&self, key: &[u8]) -> Option<Database> {
-        let (stored, ..) = client_key(key).filter(|(.., name)| name.starts_with(&self.prefix))?;
-        let number = number_of(&self.databases, stored)?;
-        self.only.map_or(Some(number), |only| (only == number).then_some(0))
-    }
-
-    /// Passes the exported records to a function, with their databases. Returns whether all could be read.
-    fn each(
-        &self,
-        what: &'static str,
-        mut take: impl FnMut(Database, &Record) -> anyhow::Result<()>,
-    ) -> anyhow::Result<bool> {
-        let bar = bar(what, all_partitions().len() as u64);
-        let mut is_whole = true;
-        let order = if self.is_rescue { Order::Files } else { Order::Partitions };
-        records::each(&self.store, order, &bar, |record| {
-            is_whole &= record.is_some();
-            ensure!(is_whole || self.is_rescue, "the copy of the keys on this machine is damaged");
-            let Some(record) = record.filter(|record| record.is_present(self.time_ms)) else { return Ok(()) };
-            self.database_of(&record.key).map_or(Ok(()), |database| take(database, record))
-        })?;
-        bar.finish_and_clear();
-        Ok(is_whole)
-    }
-
-    fn survey(&self) -> anyhow::Result<Survey> {
-        let mut survey = Survey::default();
-        self.each("read", |database, record| {
-            let head = Kind::of(record.user_flags).zip(head_of(record));
-            survey.version =
-                survey.version.max(head.map(|(kind, head)| dump::version_for(kind, head.alarm_ms != 0)));
-            survey.has_databases |= database != 0;
-            Ok(())
-        })?;
-        Ok(survey)
-    }
-}
-
-/// Keeps only name and version of the keys without the prefix: the digests need no more.
-impl Mirror for Keys {
-    fn highest_version(&self, partition: Partition) -> Version {
-        self.store.highest_version(partition)
-    }
-
-    fn digest(&self, partition: Partition) -> u64 {
-        self.store.digest(partition)
-    }
-
-    fn apply(&self, mut records: Vec<Record>) -> anyhow::Result<()> {
-        // A page does not name its key.
-        let is_needed = |key: &[u8]| {
-            space_of(key) == Space::Pages
-                || client_key(key).is_some_and(|(.., name)| name.starts_with(&self.prefix))
-        };
-        for record in records.iter_mut().filter(|record| !is_needed(&record.key)) {
-            record.value = record.value.take().map(|_| Default::default());
-        }
-        Mirror::apply(&self.store, records).context("cannot keep the keys on this machine")
-    }
-
-    fn clear(&self, partition: Partition) -> anyhow::Result<()> {
-        self.store.clear(partition)
-    }
-
-    fn mark_clean(&self, partition: Partition, up_to: Version) {
-        self.store.mark_clean(partition, up_to);
-    }
-}
 
 /// The progress of an export, as far as it matters after a failure.
 #[derive(Default)]
@@ -249,9 +158,11 @@ async fn export(
     progress.is_writing = true;
     let format = (args.format, args.exact, args.redis_6);
     let (is_file, (done, written)) = (beside.is_some(), oneshot::channel());
+    let scratch: PathBuf = progress.workplace.as_ref().map_or_else(std::env::temp_dir, |it| it.path.clone());
     // The runtime would wait for a thread of its own at the end, also while a pipe blocks it.
     std::thread::spawn(move || {
-        let written = write(&mut keys, format, out, is_file).map(|encoder| (encoder, keys.is_damaged));
+        let written = write(&mut keys, format, (out, is_file), &scratch);
+        let written = written.map(|encoder| (encoder, keys.is_damaged));
         drop(keys);
         drop(done.send(written));
     });
@@ -313,12 +224,12 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
     bail!("clients swap the databases again and again, so that their numbers at the moment are unknown")
 }
 
-/// Encodes all keys. Blocks.
+/// Encodes all keys. `scratch` is the directory for a temporary file. Blocks.
 fn write(
     keys: &mut Keys,
     (form, is_exact, is_for_redis_6): (Form, bool, bool),
-    out: File,
-    is_file: bool,
+    (out, is_file): (File, bool),
+    scratch: &Path,
 ) -> anyhow::Result<Encoder> {
     let failed = "cannot write the output";
     let (is_terminal, mut sink) = (out.is_terminal(), Sink::new(out));
@@ -332,25 +243,26 @@ fn write(
         encoder.restrict_to_redis_6()?;
     }
     add(first)?;
-    let (pages, mut lacks_pages) = (StoredPages(&keys.store), false);
-    let is_whole = keys.each("write", |database, stored| {
-        // The head of a string that lacks a page is no collection either.
-        let record = Record {
-            key: name_of(&stored.key),
-            ..collections::whole(stored, &pages).unwrap_or_else(|_| stored.clone())
-        };
-        if !caskade_kv::is_head(record.user_flags) {
-            return encoder.string(database, &record, &mut add);
-        }
-        let collection = collections::open(stored, &pages);
-        // A collection is whole or absent.
-        if keys.is_rescue && !collection.as_ref().is_ok_and(|collection| collection.check().is_ok()) {
-            lacks_pages = true;
-            return Ok(());
-        }
-        let written = encoder.collection((database, &record), &collection?, keys.time_ms, &mut add);
-        written.with_context(|| format!("cannot export {}", escape::quoted(&record.key)))
-    })?;
+    let mut lacks_pages = false;
+    let is_whole =
+        keys.each_with_pages(PageSpool::begin(&keys.store, scratch), |database, stored, pages| {
+            // The head of a string that lacks a page is no collection either.
+            let record = Record {
+                key: name_of(&stored.key),
+                ..collections::whole(stored, pages).unwrap_or_else(|_| stored.clone())
+            };
+            if !caskade_kv::is_head(record.user_flags) {
+                return encoder.string(database, &record, &mut add);
+            }
+            let collection = collections::open(stored, pages);
+            // A collection is whole or absent.
+            if keys.is_rescue && !collection.as_ref().is_ok_and(|collection| collection.check().is_ok()) {
+                lacks_pages = true;
+                return Ok(());
+            }
+            let written = encoder.collection((database, &record), &collection?, keys.time_ms, &mut add);
+            written.with_context(|| format!("cannot export {}", escape::quoted(&record.key)))
+        })?;
     keys.is_damaged |= lacks_pages || !is_whole;
     add(encoder.end())?;
     let out = sink.finish().context(failed)?;
