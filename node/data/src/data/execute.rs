@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 
 use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
+use super::cold_journal::keys_to_load;
 use super::metering::{Metering, keep_seen};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::{Partition, Term};
@@ -26,8 +27,8 @@ use crate::kv::{
 };
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
-    self, Certainty, Conditions, Cut, Doubt, Look, Phase, Primary, Seen, Surroundings, Swept, Unfinished,
-    Unknown, Writes, entry, journal_key,
+    self, Certainty, Conditions, Cut, Doubt, Look, Primary, Seen, Surroundings, Swept, Unfinished, Unknown,
+    Writes, entry,
 };
 use crate::pool::{Meter, Share};
 
@@ -159,6 +160,11 @@ impl Surroundings for Here<'_> {
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
+        if let Readable::Loaded(loaded) | Readable::LoadedOrDisk(loaded) = self.readable
+            && let Some(record) = self.shared.engine.read_loaded(key, loaded)
+        {
+            return Ok(Some(record));
+        }
         self.shared.engine.read(key).map_err(Unknown::Damaged)
     }
 
@@ -325,7 +331,8 @@ impl Cells {
                 Executed::Cold(key, returned)
                     if tried.len() < BACKGROUND_LOADS_MAX && tried.insert(key.clone()) =>
                 {
-                    self.shared.engine.load([&key[..]], &mut loaded);
+                    let keys = keys_to_load(&self.shared.engine, key);
+                    self.shared.engine.load(keys.iter().map(|key| &key[..]), &mut loaded);
                     reply = returned;
                 }
                 // Only a read under the lock reports a damaged record.
@@ -406,50 +413,6 @@ impl Cells {
             self.cell(partition).unlocked.notify_waiters();
         }
         executed
-    }
-
-    /// Returns the key of the journal, if a serving primary would wait for it under its lock.
-    #[cold]
-    fn cold_journal(
-        &self,
-        partition: Partition,
-        primary: &PrimaryState,
-        readable: Readable<'_>,
-    ) -> Option<Bytes> {
-        let engine = &self.shared.engine;
-        let key = journal_key(partition);
-        let is_unloaded = match readable {
-            Readable::Cache | Readable::Known(_) => true,
-            Readable::Loaded(loaded) => engine.read_loaded(&key, loaded).is_none(),
-            _ => false,
-        };
-        (is_unloaded && primary.phase() == Phase::Serving && engine.is_cold(&key)).then_some(key)
-    }
-
-    /// Runs `act` under the lock of a partition, if this node is its primary. Loads the journal without that
-    /// lock if the primary has yet to read it. Blocks.
-    pub(super) fn with_journal<T>(
-        self: &Arc<Self>,
-        partition: Partition,
-        act: impl FnOnce(&mut PrimaryState) -> Option<T>,
-    ) -> Option<T> {
-        let waiting = self.with_role(partition, |role| match role {
-            Role::Primary(primary)
-                if primary.lacks_journal()
-                    && let Some(key) = self.cold_journal(partition, primary, Readable::Cache) =>
-            {
-                Err((key, act))
-            }
-            Role::Primary(primary) => Ok(act(primary)),
-            _ => Ok(None),
-        });
-        waiting.unwrap_or_else(|(key, act)| {
-            self.shared.engine.load_to_cache([&key[..]], &mut Loaded::default());
-            self.with_role(
-                partition,
-                |role| if let Role::Primary(primary) = role { act(primary) } else { None },
-            )
-        })
     }
 
     /// Returns whether writes have to wait at this instant, in all partitions.

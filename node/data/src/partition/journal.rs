@@ -62,6 +62,11 @@ fn slot_key(partition: Partition, number: u8) -> Bytes {
     reserved_key(partition, &format!("{SLOT_NAME}{number}")).into()
 }
 
+/// Returns the keys that the slots of a partition may have.
+pub(crate) fn all_slot_keys(partition: Partition) -> impl Iterator<Item = Bytes> {
+    (0..SLOTS).map(move |number| slot_key(partition, number))
+}
+
 /// Returns whether a key is that of a slot. Its record has a meaning only through the journal.
 pub(crate) fn is_slot(key: &[u8]) -> bool {
     key.strip_prefix(RESERVED).is_some_and(|name| name.starts_with(SLOT_NAME.as_bytes()))

@@ -75,7 +75,9 @@ pub(crate) use execute::{
 };
 pub(crate) use follower::{AssignedFollower, Follower, Place};
 pub(crate) use grant::needs_of_lock;
-pub(crate) use journal::{fit_journal, is_slot, names_slot, slot_keys, urgency_of, with_slots_inline};
+pub(crate) use journal::{
+    all_slot_keys, fit_journal, is_slot, names_slot, slot_keys, urgency_of, with_slots_inline,
+};
 pub(crate) use locks::{is_journal, journal_key};
 pub(crate) use look::{Look, Looks, Seen};
 #[cfg(test)]

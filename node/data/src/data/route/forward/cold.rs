@@ -12,12 +12,13 @@ use caskade_engine::Record;
 use caskade_engine::cold::Loaded;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, page_key, space_of, tree_of};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::cold_queue::{Cold, Job, named_keys, needs_no_values};
 use super::own_loads;
 use super::router::Router;
 use crate::data::cells::Reply;
+use crate::data::cold_journal::keys_to_load;
 use crate::data::execute::{Executed, Readable};
 use crate::data::route::shape::as_transaction;
 use crate::exchange;
@@ -25,7 +26,7 @@ use crate::id::Partition;
 use crate::kv::collection::{Head, is_leaf_page, pages_near, patch};
 use crate::kv::{Action, At, Draft, Expected, Failure, Operation, PageRequest, SHORT_COST_MAX};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{READ_BYTES_MAX, entry};
+use crate::partition::{READ_BYTES_MAX, entry, is_journal};
 use crate::pool::{Grant, Meter, Share};
 
 /// Part of the pool that the records of one operation may take while they are loaded ahead.
@@ -66,6 +67,19 @@ impl Router {
         };
         let read = || self.shared.engine.read(&key).ok().flatten();
         let stale = planted(Mutation::ColdReadUnchecked).then(read).flatten();
+        if is_journal(&key) {
+            let (keys, bytes) = self.planned_load(key);
+            return self.load(Job {
+                partition,
+                operation,
+                keys,
+                bytes,
+                reply,
+                loads: 0,
+                stale,
+                _waiting: waiting,
+            });
+        }
         let (mut keys, mut bytes) = (SmallVec::new(), 0);
         if needs_no_values(&operation) && self.shared.engine.record_bytes(&key) > REPEATED_BYTES_MAX {
             let loads = LOADS_MAX;
@@ -80,8 +94,8 @@ impl Router {
                 _waiting: waiting,
             });
         }
-        // The other keys of the operation are likely to be as cold. A receipt or a journal says nothing about
-        // them, and the operation may not need them.
+        // The other keys of the operation are likely to be as cold. A receipt says nothing about them, and
+        // the operation may not need them.
         let others = named_keys(&operation).filter(|other| **other != key && space_of(&key) != Space::Other);
         for key in std::iter::once(&key).chain(others) {
             bytes += self.shared.engine.record_bytes(key);
@@ -93,6 +107,13 @@ impl Router {
         // A read of neighbours leaves out those that are cold, so it gets no second load.
         let loads = if let Action::Pages(_) = operation.action { LOADS_MAX } else { 0 };
         self.load(Job { partition, operation, keys, bytes, reply, loads, stale, _waiting: waiting });
+    }
+
+    /// Returns the keys to load for a cold one, and the bytes of their records.
+    fn planned_load(&self, cold: Bytes) -> (SmallVec<[Bytes; 1]>, u64) {
+        let keys = keys_to_load(&self.shared.engine, cold);
+        let bytes = keys.iter().map(|key| self.shared.engine.record_bytes(key)).sum();
+        (keys, bytes)
     }
 
     fn load(self: &Arc<Self>, job: Job) {
@@ -133,8 +154,8 @@ impl Router {
                 let is_last =
                     job.bytes > REPEATED_BYTES_MAX || self.walks_leaves(&job.keys, job.loads, readable);
                 let loads = if is_last { LOADS_MAX } else { job.loads + 1 };
-                let bytes = self.shared.engine.record_bytes(&key);
-                self.load(Job { keys: smallvec![key], bytes, reply, loads, ..job });
+                let (keys, bytes) = self.planned_load(key);
+                self.load(Job { keys, bytes, reply, loads, ..job });
             }
             executed => self.pass_on(job.partition, job.operation, executed),
         }

@@ -1,0 +1,74 @@
+//! Keeps a new primary from waiting for its journal, and for the slots of that, under the partition's lock.
+//!
+//! An execution reports the journal's key as cold for all these records, and its caller loads them together.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caskade_engine::cold::Loaded;
+use caskade_engine::replicated::Store;
+use caskade_engine::slots::partition_of;
+use smallvec::{SmallVec, smallvec};
+
+use super::cells::{Cells, PrimaryState, Role};
+use super::execute::Readable;
+use crate::id::Partition;
+use crate::partition::{Phase, all_slot_keys, is_journal, journal_key};
+
+/// Returns the keys to load for one that an execution has reported as cold. Reads no disk.
+pub(super) fn keys_to_load(engine: &Store, cold: Bytes) -> SmallVec<[Bytes; 1]> {
+    let has_slots = is_journal(&cold) && engine.is_live(&cold);
+    let slots = has_slots.then(|| all_slot_keys(partition_of(&cold))).into_iter().flatten();
+    let mut keys: SmallVec<[Bytes; 1]> = smallvec![cold];
+    keys.extend(slots.filter(|slot| engine.is_live(slot)));
+    keys
+}
+
+impl Cells {
+    /// Returns the key of the journal, if a serving primary would wait for it or for a slot under its lock.
+    #[cold]
+    pub(super) fn cold_journal(
+        &self,
+        partition: Partition,
+        primary: &PrimaryState,
+        readable: Readable<'_>,
+    ) -> Option<Bytes> {
+        let engine = &self.shared.engine;
+        let is_unloaded = |key: &Bytes| match readable {
+            Readable::Cache | Readable::Known(_) => true,
+            Readable::Loaded(loaded) => engine.read_loaded(key, loaded).is_none(),
+            _ => false,
+        };
+        let journal = (primary.phase() == Phase::Serving).then(|| journal_key(partition))?;
+        let keys = keys_to_load(engine, journal.clone());
+        keys.iter().any(|key| is_unloaded(key) && engine.is_cold(key)).then_some(journal)
+    }
+
+    /// Runs `act` under the lock of a partition, if this node is its primary. Loads the journal without that
+    /// lock if the primary has yet to read it. Blocks.
+    pub(super) fn with_journal<T>(
+        self: &Arc<Self>,
+        partition: Partition,
+        act: impl FnOnce(&mut PrimaryState) -> Option<T>,
+    ) -> Option<T> {
+        let waiting = self.with_role(partition, |role| match role {
+            Role::Primary(primary)
+                if primary.lacks_journal()
+                    && let Some(key) = self.cold_journal(partition, primary, Readable::Cache) =>
+            {
+                Err((key, act))
+            }
+            Role::Primary(primary) => Ok(act(primary)),
+            _ => Ok(None),
+        });
+        waiting.unwrap_or_else(|(key, act)| {
+            let engine = &self.shared.engine;
+            let keys = keys_to_load(engine, key);
+            engine.load_to_cache(keys.iter().map(|key| &key[..]), &mut Loaded::default());
+            self.with_role(
+                partition,
+                |role| if let Role::Primary(primary) = role { act(primary) } else { None },
+            )
+        })
+    }
+}
