@@ -134,6 +134,16 @@ impl Store {
         found.as_slice().iter().any(|entry| !entry.is_tombstone())
     }
 
+    /// Returns the live entry at the position of a key, if no other record is there. Reads no disk, so it may
+    /// be that of another key if this one has no record.
+    #[doc(hidden)]
+    pub fn sole_entry(&self, key: &[u8]) -> Option<LiveEntry> {
+        match self.found(key).as_slice() {
+            [entry] if !entry.is_tombstone() => Some(LiveEntry::of(entry)),
+            _ => None,
+        }
+    }
+
     /// Returns a page like [`Store::range_page`] of one database. The bounds and the keys of the page are
     /// those of the client, without the database's prefix.
     ///

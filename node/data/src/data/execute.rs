@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caskade_engine::cold::Loaded;
-use caskade_engine::replicated::{Outline, PREFETCH_GROUP, position_of, prefetch_to_write};
+use caskade_engine::replicated::{Outline, PREFETCH_GROUP, Store, position_of, prefetch_to_write};
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::{PARTITIONS, partition_of};
 use caskade_engine::spaces::{Space, alarm_key, is_alarm, is_internal, is_receipt, space_of};
@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use super::ask::damaged;
 use super::cells::{Cells, PrimaryState, Reply, Role};
-use super::cold_journal::keys_to_load;
+use super::cold_bookkeeping::keys_to_load;
 use super::metering::{Metering, keep_seen};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
 use crate::id::{Partition, Term};
@@ -56,6 +56,25 @@ pub(super) enum Readable<'a> {
     Disk,
     /// All, but this record for its key: see [`Mutation::ColdReadUnchecked`].
     Stale(&'a Record),
+}
+
+impl Readable<'_> {
+    /// Returns the newest record of a key, if the caller has read it ahead.
+    fn at_hand(self, engine: &Store, key: &[u8]) -> Option<Record> {
+        let is_newest = |it: &&Record| engine.has_version(partition_of(key), position_of(key), it.version);
+        match self {
+            Self::Loaded(loaded) | Self::LoadedOrDisk(loaded) => engine.read_loaded(key, loaded),
+            Self::Known(known) => known.iter().find(|it| it.key == key).filter(is_newest).cloned(),
+            Self::Cache | Self::Disk | Self::Stale(_) => None,
+        }
+    }
+
+    /// Returns whether the caller has to load the record of a key first.
+    pub(super) fn lacks(self, engine: &Store, key: &[u8]) -> bool {
+        matches!(self, Self::Cache | Self::Loaded(_) | Self::Known(_))
+            && self.at_hand(engine, key).is_none()
+            && engine.is_cold(key)
+    }
 }
 
 /// This node as an execution sees it.
@@ -101,17 +120,7 @@ impl Surroundings for Here<'_> {
             _ if is_of_client && !self.memory.admits(engine.record_bytes(key)) => {
                 return Err(self.no_memory());
             }
-            Readable::Loaded(loaded) | Readable::LoadedOrDisk(loaded)
-                if let Some(record) = engine.read_loaded(key, loaded) =>
-            {
-                Ok(Some(record))
-            }
-            Readable::Known(known)
-                if let Some(record) = known.iter().find(|it| it.key == key)
-                    && engine.has_version(self.partition, position_of(key), record.version) =>
-            {
-                Ok(Some(record.clone()))
-            }
+            _ if let Some(record) = self.readable.at_hand(engine, key) => Ok(Some(record)),
             Readable::Loaded(_) | Readable::Known(_) if is_of_client => {
                 engine.read_cached(key).ok_or(Unknown::Cold)?
             }
@@ -160,12 +169,21 @@ impl Surroundings for Here<'_> {
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Record>, Unknown<ReadError>> {
-        if let Readable::Loaded(loaded) | Readable::LoadedOrDisk(loaded) = self.readable
-            && let Some(record) = self.shared.engine.read_loaded(key, loaded)
-        {
-            return Ok(Some(record));
+        let engine = &self.shared.engine;
+        let at_hand = self.readable.at_hand(engine, key);
+        at_hand.map_or_else(|| engine.read(key).map_err(Unknown::Damaged), |record| Ok(Some(record)))
+    }
+
+    fn removed(&self, key: &[u8], needs_expiry: bool) -> Option<(u64, u64)> {
+        let engine = &self.shared.engine;
+        if let Some(entry) = engine.sole_entry(key).filter(|it| !(it.expires && needs_expiry)) {
+            return Some((entry.version, 0));
         }
-        self.shared.engine.read(key).map_err(Unknown::Damaged)
+        let outline =
+            || if let Outline::Found(it) = engine.read_outline(key, false) { Some(it) } else { None };
+        let found =
+            engine.named_record(key).or_else(outline).map_or_else(|| self.stored(key), |it| Ok(Some(it)));
+        Some(found.ok()?.map_or((0, 0), |it| (it.version, it.expiry_ms)))
     }
 
     fn is_live(&self, key: &[u8]) -> bool {
@@ -385,6 +403,9 @@ impl Cells {
             if is_kept && self.shared.engine.is_cold(&operation.key) {
                 return Executed::Cold(operation.key.clone(), reply);
             }
+            if let Some(key) = self.cold_origin(partition, operation, readable) {
+                return Executed::Cold(key, reply);
+            }
         }
         self.shared.heat.note_operation(partition, operation, &self.shared.host);
         let (here, now) = self.surroundings(partition);
@@ -533,6 +554,7 @@ impl Cells {
         keys: &[KeyInfo],
         reply: Reply,
     ) -> Option<usize> {
+        self.load_origins(partition, keys);
         self.with_journal(partition, |primary| {
             let (here, now) = self.surroundings(partition);
             primary.expire((&here, &now), partition, keys, reply)

@@ -5,7 +5,7 @@
 //!   messages of peers; [`look_back`]: former versions of keys;
 //! - [`cells`]: the partitions behind a lock each. [`execute`] executes operations, [`receive`] takes writes
 //!   of primaries, [`perform`] and [`store`] do what [`crate::partition`] decides, [`turns`] wakes blocked
-//!   clients, [`cold_journal`] loads a new primary's journal;
+//!   clients, [`cold_bookkeeping`] loads journals and origins;
 //! - [`walk`]: requests about many keys; [`heal`]: damaged records; [`route`]: the way of a request to its
 //!   primary; [`moment`]: all partitions at one point in time;
 //! - [`copy`]: makes replicas equal to their primary;
@@ -21,7 +21,7 @@ mod backlogs;
 mod capacity;
 mod cells;
 mod clean;
-mod cold_journal;
+mod cold_bookkeeping;
 mod copy;
 mod durability;
 mod execute;

@@ -497,6 +497,12 @@ impl Plane {
         self.cells.has_locked_partition()
     }
 
+    /// Lets all partitions write origins, as they do after a give-up (rule R32). For tests.
+    #[doc(hidden)]
+    pub fn assume_give_up(&self) {
+        self.cells.shared.view.assume_give_up();
+    }
+
     /// Returns the records of a partition that are newer than a version, from its primary.
     ///
     /// # Errors

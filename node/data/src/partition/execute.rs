@@ -42,6 +42,12 @@ pub(crate) trait Surroundings {
         self.published(key)
     }
 
+    /// Returns version and expiry of that record, which a write removes; `None` if it cannot be read. The
+    /// expiry may be 0 unless it is needed.
+    fn removed(&self, key: &[u8], _needs_expiry: bool) -> Option<(u64, u64)> {
+        Some(self.stored(key).ok()?.map_or((0, 0), |it| (it.version, it.expiry_ms)))
+    }
+
     /// Returns that record to a caller that removes it. The value of a string may be left empty.
     fn outline(&self, key: &[u8]) -> Result<Option<Record>, Unknown<Self::Damage>> {
         self.published(key)

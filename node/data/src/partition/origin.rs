@@ -162,13 +162,14 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let stored = |position, here| Origin::decode(newest(&origin_key(partition, Some(position))), here);
         let of_share = if let Cause::Share(id) = cause { stored(position_of_share(id), 0) } else { None };
         let is_upkeep = matches!(cause, Cause::Upkeep);
-        let inherited = |key: &Bytes| {
-            let former = self
-                .newest_pending(key)
-                .cloned()
-                .map_or_else(|| node.stored(key).ok(), |it| Some(Some(it)))?;
-            let here = former.as_ref().map_or(0, |it| it.version);
-            let has_expired = former.is_some_and(|it| (1..=now.cluster_ms).contains(&it.expiry_ms));
+        let inherited = |key: &Bytes, is_removal: bool| {
+            let (here, expiry_ms) = match self.newest_pending(key) {
+                Some(pending) => (pending.version, pending.expiry_ms),
+                // A job removes many keys without their records.
+                None if is_removal => node.removed(key, !is_upkeep)?,
+                None => (node.stored(key).ok()?.map_or(0, |it| it.version), 0),
+            };
+            let has_expired = (1..=now.cluster_ms).contains(&expiry_ms);
             if !(is_upkeep || has_expired) || planted(Mutation::ExpiryIsNew) {
                 return None;
             }
@@ -177,7 +178,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let of_clients =
             records.iter().zip(self.last() + 1..).filter(|(record, _)| !is_internal(&record.key));
         let origins = of_clients.filter_map(|(Record { key, value, .. }, sequence)| {
-            let origin = of_share.or_else(|| (is_upkeep || value.is_none()).then(|| inherited(key))?)?;
+            let is_removal = value.is_none();
+            let origin =
+                of_share.or_else(|| (is_upkeep || is_removal).then(|| inherited(key, is_removal))?)?;
             Some(origin.encode(partition, Some(position_of(key)), version(self.term(), sequence)))
         });
         self.with_origin_of_partition(node, partition, origins.collect())

@@ -86,6 +86,15 @@ const CASES_OF_HASHES: &[(&str, Course)] = cases! {
     "expiry sweep" => collections::expiry,
 };
 
+/// The jobs that delete keys, while a lost copy may return. Each deletion then needs its key's former version.
+/// The limit for the eviction changes the committed state, after which the nodes also remove the origins.
+const CASES_AFTER_GIVE_UP: &[(&str, Course)] = cases! {
+    "expiry" => jobs::expiry_after_give_up,
+    "expiry" => jobs::expiry_of_fields,
+    "eviction" => jobs::eviction,
+    "FLUSHDB FLUSHALL" => walks::flush,
+};
+
 /// The commands and jobs that walk no data of the nodes, with the reason.
 const NO_WALKS: &[(&str, &str)] = &[
     ("get set del exists incr ttl expire mget mset key call shell bench", "the user names the keys"),
@@ -234,7 +243,8 @@ pub(crate) async fn run(mut rng: StdRng, is_together: bool, tools: Vec<String>) 
         let mut failures = Vec::from_iter(unlisted.map(|name| format!("{name} has no case")));
         let of_strings = CASES.iter().map(|case| (case, KEYS, KEYS_PER_READ));
         let of_hashes = CASES_OF_HASHES.iter().map(|case| (case, HASHES, HASHES_PER_READ));
-        for ((names, course), keys, keys_per_read) in of_strings.chain(of_hashes) {
+        let after_give_up = CASES_AFTER_GIVE_UP.iter().map(|case| (case, KEYS, KEYS_PER_READ));
+        for ((names, course), keys, keys_per_read) in of_strings.chain(of_hashes).chain(after_give_up) {
             cluster.cool();
             failures.extend(course(&cluster).await.err().map(|why| format!("{names}: {why}")));
             let [reads, under_lock] = cluster.reads.each_ref().map(|count| count.load(Ordering::Relaxed));

@@ -253,16 +253,16 @@ impl Origins {
         let mut next = Some(0);
         while let Some(from) = next {
             let engine = shared.engine.clone();
-            let list = move || {
-                engine.space_page(partition, Space::Other, from, REMOVED_PER_WRITE, |it| is_origin(&it.key))
-            };
+            // By name, because each key may have a cold origin.
+            let list =
+                move || engine.space_page_by_flags(partition, Space::Other, from, REMOVED_PER_WRITE, None);
             let page = shared.readers.read(list).await?;
             next = page.next;
             let keys = page
                 .keys
                 .into_iter()
                 .map(|it| it.key)
-                .filter(|key| *key != last)
+                .filter(|key| is_origin(key) && *key != last)
                 .chain(next.is_none().then(|| last.clone()));
             let tombstones = Vec::from_iter(keys.map(|key| record(key, Effect::Remove)));
             let order = |primary: &mut PrimaryState| {

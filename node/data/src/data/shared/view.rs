@@ -31,6 +31,8 @@ pub(crate) struct Committed {
     losses: AtomicU16,
     /// See [`Self::generation_start`]; 0: none.
     generations: Box<[AtomicU64]>,
+    /// Lower bound of these, which only tests raise.
+    assumed_start: AtomicU64,
 }
 
 impl Default for Committed {
@@ -40,6 +42,7 @@ impl Default for Committed {
         let view = View { state: Arc::default(), absences: Absences::default(), takes_part: None, primaries };
         Self {
             generations: (0..PARTITIONS).map(|_| AtomicU64::new(0)).collect(),
+            assumed_start: AtomicU64::new(0),
             losses: fingerprint_of_losses(&view.state).into(),
             view: ArcSwap::from_pointee(view),
         }
@@ -70,8 +73,15 @@ impl Committed {
         for ((partition, entry), start) in state.partitions().zip(&self.generations) {
             let unmerged = entry.replicas.iter().flat_map(|replica| &replica.unmerged);
             let term = unmerged.chain(given_up.get(usize::from(partition))).map(|it| it.first_term).max();
-            start.store(version(term.filter(|_| has_origins).unwrap_or(0), 0), Ordering::Release);
+            let first = version(term.filter(|_| has_origins).unwrap_or(0), 0);
+            start.store(first.max(self.assumed_start.load(Ordering::Relaxed)), Ordering::Release);
         }
+    }
+
+    /// Lets all records count as those of an older generation, whose copies may return.
+    pub(crate) fn assume_give_up(&self) {
+        self.assumed_start.store(u64::MAX, Ordering::Relaxed);
+        self.note_generations(&self.state());
     }
 
     /// Returns the first version of a partition's generation, while a copy of an older one may be merged.

@@ -175,6 +175,15 @@ pub(super) async fn expiry(cluster: &ColdCluster) -> Result<(), String> {
     cluster.until("all keys have expired", || sum(cluster, Store::client_keys) == 0).await
 }
 
+/// The assumed give-up lasts for the rest of the test.
+pub(super) async fn expiry_after_give_up(cluster: &ColdCluster) -> Result<(), String> {
+    cluster.ask("FLUSHALL").await?;
+    let world = cluster.scene.world();
+    world.nodes.iter().filter_map(|node| node.process.as_ref()).for_each(|it| it.node.plane.assume_give_up());
+    drop(world);
+    expiry(cluster).await
+}
+
 /// Lets a field of so many cold hashes expire at one moment, and waits until their alarms are answered.
 pub(super) async fn expire_fields(
     cluster: &ColdCluster,

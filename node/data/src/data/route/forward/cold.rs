@@ -18,7 +18,7 @@ use super::cold_queue::{Cold, Job, named_keys, needs_no_values};
 use super::own_loads;
 use super::router::Router;
 use crate::data::cells::Reply;
-use crate::data::cold_journal::keys_to_load;
+use crate::data::cold_bookkeeping::keys_to_load;
 use crate::data::execute::{Executed, Readable};
 use crate::data::route::shape::as_transaction;
 use crate::exchange;

@@ -1,18 +1,22 @@
-//! Keeps a new primary from waiting for its journal, and for the slots of that, under the partition's lock.
+//! Keeps a primary from waiting under its lock for the records that it keeps about a partition: the journal
+//! with its slots, and the origins of keys (rule R32).
 //!
-//! An execution reports the journal's key as cold for all these records, and its caller loads them together.
+//! An execution reports the journal's key as cold for the slots too, and its caller loads them together.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_engine::cold::Loaded;
-use caskade_engine::replicated::Store;
+use caskade_engine::replicated::{Store, position_of};
+use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::{is_alarm, origin_key};
 use smallvec::{SmallVec, smallvec};
 
 use super::cells::{Cells, PrimaryState, Role};
 use super::execute::Readable;
 use crate::id::Partition;
+use crate::kv::{Action, Operation};
 use crate::partition::{Phase, all_slot_keys, is_journal, journal_key};
 
 /// Returns the keys to load for one that an execution has reported as cold. Reads no disk.
@@ -34,14 +38,34 @@ impl Cells {
         readable: Readable<'_>,
     ) -> Option<Bytes> {
         let engine = &self.shared.engine;
-        let is_unloaded = |key: &Bytes| match readable {
-            Readable::Cache | Readable::Known(_) => true,
-            Readable::Loaded(loaded) => engine.read_loaded(key, loaded).is_none(),
-            _ => false,
-        };
         let journal = (primary.phase() == Phase::Serving).then(|| journal_key(partition))?;
         let keys = keys_to_load(engine, journal.clone());
-        keys.iter().any(|key| is_unloaded(key) && engine.is_cold(key)).then_some(journal)
+        keys.iter().any(|key| readable.lacks(engine, key)).then_some(journal)
+    }
+
+    /// Returns the key of the origin for which the answer to an alarm would wait under the lock.
+    #[inline]
+    pub(super) fn cold_origin(
+        &self,
+        partition: Partition,
+        operation: &Operation,
+        readable: Readable<'_>,
+    ) -> Option<Bytes> {
+        let Action::Transaction(transaction) = &operation.action else { return None };
+        self.shared.view.generation_start(partition).filter(|_| is_alarm(&operation.key))?;
+        let hash = transaction.keys().find(|key| !is_alarm(key))?;
+        let origin = origin_key(partition, Some(position_of(hash)));
+        readable.lacks(&self.shared.engine, &origin).then(|| origin.into())
+    }
+
+    /// Brings the origins that the expiry of these keys reads into the page cache. Blocks.
+    pub(super) fn load_origins(&self, partition: Partition, keys: &[KeyInfo]) {
+        if self.shared.view.generation_start(partition).is_some() {
+            let engine = &self.shared.engine;
+            let origins = keys.iter().map(|it| origin_key(partition, Some(position_of(&it.key))));
+            let cold = Vec::from_iter(origins.filter(|key| engine.is_cold(key)));
+            engine.load_to_cache(cold.iter().map(Vec::as_slice), &mut Loaded::default());
+        }
     }
 
     /// Runs `act` under the lock of a partition, if this node is its primary. Loads the journal without that
