@@ -28,7 +28,7 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::{InventoryEntry, position_of};
 use caskade_engine::slots::all_partitions;
-use caskade_engine::spaces::{is_internal, is_origin, is_part_of_collection};
+use caskade_engine::spaces::{is_internal, is_origin, is_part_of_collection, origin_key};
 use parking_lot::Mutex;
 
 use super::journals::OwnJournal;
@@ -456,7 +456,8 @@ impl Rejoiner {
         voted: &[Record],
     ) -> Result<Result<Option<Staged>, MergeVerdict>, CopyError> {
         let transfer = merge.transfer;
-        self.transfers.warm(std::slice::from_ref(&theirs.key)).await;
+        let origin = origin_key(transfer.partition, Some(position_of(&theirs.key)));
+        self.transfers.warm(&[theirs.key.clone(), origin.into()]).await;
         let head = head_of(theirs).filter(|_| !planted(Mutation::MergePages));
         let Some((head, paging)) = head.as_ref().and_then(|head| Some((head, head.paging.as_ref()?))) else {
             return Ok(Ok(None));
