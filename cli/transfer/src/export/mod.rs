@@ -1,9 +1,9 @@
 //! Writes all keys of a cluster, or of a stopped node's store, into a file that other programs read.
 //!
 //! The keys of a cluster are first copied into a store, as they are at one moment; a repeated command
-//! continues that copy. Memory holds the index of that store and one bucket of [`page_spool`]. A file gets its
-//! name when it is complete and synced, and replaces no other file. An output that ends early ends within a
-//! record.
+//! continues that copy. Memory holds the index of that store and one bucket of [`page_spool`]. A file gets
+//! its name when it is complete and synced, and replaces no other file. An output that ends early ends within
+//! a record.
 
 mod commands;
 mod encoder;

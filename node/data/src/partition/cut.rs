@@ -5,9 +5,10 @@
 //! several partitions may be committed in one cut and only prepared in another: its share then completes that
 //! cut, as it would after the crash (docs/decisions/0027-one-moment.md).
 
-use super::execute::{Conditions, Surroundings, Waiter};
+use super::execute::Waiter;
 use super::locks::Stage;
 use super::primary::Primary;
+use super::surroundings::{Conditions, Surroundings};
 use super::version::version;
 use crate::id::{Partition, Term};
 use crate::kv::{Share, TransactionId};

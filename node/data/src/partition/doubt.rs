@@ -11,9 +11,10 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::execute::{Stopped, Surroundings};
+use super::execute::Stopped;
 use super::locks::Stage;
 use super::primary::Primary;
+use super::surroundings::Surroundings;
 use crate::cluster::state::{ClusterState, Replica};
 use crate::id::{Epoch, Incarnation, NodeId, Partition};
 use crate::kv::refusals::Refused;

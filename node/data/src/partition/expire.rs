@@ -6,10 +6,11 @@
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::spaces::is_internal;
 
-use super::execute::{Conditions, Surroundings, Waiter, record};
+use super::execute::{Waiter, record};
 use super::origin::Cause;
 use super::pending::Records;
 use super::primary::Primary;
+use super::surroundings::{Conditions, Surroundings};
 use crate::id::Partition;
 use crate::kv::{Effect, Event, Outcome};
 use crate::mutation::{Mutation, planted};

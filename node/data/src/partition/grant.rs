@@ -9,9 +9,10 @@ use bytes::Bytes;
 use caskade_engine::spaces::{Space, is_internal, space_of};
 
 use super::Writes;
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter};
+use super::execute::{Decided, Stopped, Waiter};
 use super::locks::Stage;
 use super::primary::Primary;
+use super::surroundings::{Conditions, Surroundings};
 use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, refused};
 use super::two_phase::LOCK_MS;
 use super::version::version;

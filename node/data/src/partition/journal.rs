@@ -24,10 +24,11 @@ use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::execute::{Conditions, Stopped, Surroundings, Unknown, Waiter};
+use super::execute::{Stopped, Waiter};
 use super::locks::{Held, Locks, Slot, UNFINISHED_MS, is_journal, journal_key};
 use super::pending::Records;
 use super::primary::Primary;
+use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::two_phase::JOURNAL_BYTES_MAX;
 use crate::id::Partition;
 use crate::kv::{Failure, TransactionId};

@@ -8,8 +8,9 @@ use caskade_engine::Record;
 use caskade_engine::spaces::is_internal;
 use serde::{Deserialize, Serialize};
 
-use super::execute::{Conditions, Surroundings, Unknown, entry};
+use super::execute::entry;
 use super::primary::{Phase, Primary};
+use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::version::version;
 use crate::kv::{Stamped, is_head};
 

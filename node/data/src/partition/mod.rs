@@ -12,7 +12,7 @@
 //! partitions, whose [`locks`] it keeps), [`cut`] is its part of a moment, [`pending`] is a write that waits
 //! for its copies, [`follower`] is a replica as its primary sees it, [`replica`] accepts frames, [`event`]
 //! has the inputs and [`action`] the outputs, [`mod@version`] is the layout of a record's version. The traces
-//! in `node/data/tests/scripts/partition` show each machine.
+//! in `node/data/tests/scripts/partition` show each machine. [`surroundings`] is their view of the node.
 //!
 //! [`receipts`] lets a repeated request take effect once, and [`waiters`] gives blocked clients their turns.
 //! [`look`] answers a read of several keys, and [`empty`] stops a primary for a flush.
@@ -48,6 +48,7 @@ mod recovery;
 mod replica;
 mod role;
 mod room;
+mod surroundings;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -69,10 +70,7 @@ pub(crate) use cut::Cut;
 pub(crate) use doubt::early_denial;
 pub(crate) use doubt::{Certainty, Doubt, fingerprint_of_losses, is_early_denial, transaction_id};
 pub(crate) use event::{AppendFailure, Appends, Frame, PrimaryEvent, Rejection, ReplicaEvent};
-pub(crate) use execute::{
-    Conditions, Executed, Surroundings, Unknown, Waiter, entry, entry_node_can_wait, is_blind, only_outcome,
-    record,
-};
+pub(crate) use execute::{Executed, Waiter, entry, entry_node_can_wait, is_blind, only_outcome, record};
 pub(crate) use follower::{AssignedFollower, Follower, Place};
 pub(crate) use grant::needs_of_lock;
 pub(crate) use journal::{
@@ -94,6 +92,7 @@ pub(crate) use receipts::{bars_request, popped, receipt_of, returns_to};
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};
+pub(crate) use surroundings::{Conditions, Surroundings, Unknown};
 pub(crate) use sweep::{Owned, Swept};
 pub(crate) use transaction::{
     BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, TOO_MUCH, batch_bytes, check_key_count, check_size,

@@ -18,10 +18,11 @@ use caskade_engine::replicated::position_of;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, is_internal, origin_key};
 
-use super::execute::{Conditions, Surroundings, Waiter, record};
+use super::execute::{Waiter, record};
 use super::locks::is_journal;
 use super::pending::Records;
 use super::primary::Primary;
+use super::surroundings::{Conditions, Surroundings};
 use super::transaction::{BATCH_BYTES_MAX, batch_bytes};
 use super::version::version;
 use crate::id::Partition;

@@ -13,9 +13,10 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, TreeId, anchor_key, is_internal, page_key, space_of, tree_of};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved};
+use super::execute::{Decided, Stopped, Waiter, record, reserved};
 use super::need::Need;
 use super::primary::Primary;
+use super::surroundings::{Conditions, Surroundings};
 use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, check_write, refused};
 use crate::id::Partition;
 use crate::kv::collection::{Anchor, Head, Paging, Patch, Patched, Stage, pages_near, patch};

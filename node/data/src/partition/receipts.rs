@@ -10,8 +10,9 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, is_receipt};
 use serde::{Deserialize, Serialize};
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter, record, reserved, unconfirmed};
+use super::execute::{Decided, Stopped, Waiter, record, reserved, unconfirmed};
 use super::primary::Primary;
+use super::surroundings::{Conditions, Surroundings};
 use super::transaction::{BATCH_BYTES_MAX, SENT_BYTES_MAX, TOO_MUCH, batch_bytes, refused};
 use crate::id::Partition;
 use crate::kv::collection::name_of;

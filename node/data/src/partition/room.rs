@@ -7,11 +7,12 @@
 use caskade_engine::Record;
 use caskade_engine::spaces::{is_internal, is_receipt};
 
-use super::execute::{Stopped, Surroundings, Unknown, Waiter, entry};
+use super::execute::{Stopped, Waiter, entry};
 use super::need::{KeptRoom, Need};
 use super::pages::records_of;
 use super::pending::records_bytes;
 use super::primary::Primary;
+use super::surroundings::{Surroundings, Unknown};
 use super::two_phase::write_bytes;
 use crate::kv::collection::shrinks;
 use crate::kv::{Action, NewEntry, Share};

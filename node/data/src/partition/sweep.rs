@@ -16,10 +16,11 @@ use caskade_engine::Record;
 use caskade_engine::replicated::position_of;
 use caskade_engine::spaces::{TreeId, anchor_key, page_key, tree_of};
 
-use super::execute::{Conditions, Surroundings, Unknown, Waiter, entry};
+use super::execute::{Waiter, entry};
 use super::need::Need;
 use super::pages::plain_record;
 use super::primary::{Phase, Primary};
+use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::transaction::RECORDS_MAX;
 use super::version::SEQUENCE_MAX;
 use crate::id::Partition;

@@ -12,11 +12,10 @@ use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, is_internal};
 
-use super::execute::{
-    Conditions, Decided, Stopped, Surroundings, Waiter, entry, needs_no_state, record, reserved,
-};
+use super::execute::{Decided, Stopped, Waiter, entry, needs_no_state, record, reserved};
 use super::pending::{Records, records_bytes};
 use super::primary::{Phase, Primary};
+use super::surroundings::{Conditions, Surroundings};
 use crate::id::Partition;
 use crate::kv::collection::Head;
 use crate::kv::{

@@ -15,10 +15,11 @@ use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
 use caskade_engine::spaces::is_internal;
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Unknown, Waiter, record, unconfirmed};
+use super::execute::{Decided, Stopped, Waiter, record, unconfirmed};
 use super::locks::{Held, Stage, UNFINISHED_MS, journal_key};
 use super::pending::Records;
 use super::primary::{Phase, Primary};
+use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::transaction::{
     BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, RECORDS_MAX, SENT_BYTES_MAX, TOO_LARGE, check_value, refused,
 };

@@ -10,10 +10,11 @@
 use bytes::Bytes;
 use caskade_engine::replicated::Urgency;
 
-use super::execute::{Conditions, Decided, Stopped, Surroundings, Waiter};
+use super::execute::{Decided, Stopped, Waiter};
 use super::locks::{Held, Stage};
 use super::pending::Records;
 use super::primary::Primary;
+use super::surroundings::{Conditions, Surroundings};
 use super::version::version;
 use crate::id::Partition;
 use crate::kv::{Outcome, Share, TransactionId};

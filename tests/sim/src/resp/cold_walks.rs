@@ -86,7 +86,7 @@ const CASES_OF_HASHES: &[(&str, Course)] = cases! {
     "expiry sweep" => collections::expiry,
 };
 
-/// The jobs that delete keys, while a lost copy may return. Each deletion then needs its key's former version.
+/// The jobs that delete keys, while a lost copy may return. Each deletion then needs the former version.
 /// The limit for the eviction changes the committed state, after which the nodes also remove the origins.
 const CASES_AFTER_GIVE_UP: &[(&str, Course)] = cases! {
     "expiry" => jobs::expiry_after_give_up,

@@ -11,8 +11,9 @@ use super::gate::{Denial, Gate};
 use super::usage::{counted_bytes, database_of};
 use crate::kv::{Action, NewEntry, Share, TransactionId, TwoPhase, adds_no_elements, is_head};
 use crate::mutation::{Mutation, planted};
-use crate::partition::execute::{Conditions, Stopped, Surroundings, Unknown, Waiter, record};
+use crate::partition::execute::{Stopped, Waiter, record};
 use crate::partition::primary::Primary;
+use crate::partition::surroundings::{Conditions, Surroundings, Unknown};
 
 /// Returns the records that a share writes to the keys of clients.
 pub(super) fn records_of(share: &Share) -> impl Iterator<Item = Record> {

@@ -15,9 +15,10 @@ use super::usage::database_of;
 use crate::id::Partition;
 use crate::kv::{Effect, Event, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::partition::execute::{Conditions, Surroundings, Waiter, record};
+use crate::partition::execute::{Waiter, record};
 use crate::partition::pending::Records;
 use crate::partition::primary::Primary;
+use crate::partition::surroundings::{Conditions, Surroundings};
 
 /// A key as it was at its choice.
 #[derive(Debug)]

@@ -178,9 +178,9 @@ pub(super) async fn expiry(cluster: &ColdCluster) -> Result<(), String> {
 /// The assumed give-up lasts for the rest of the test.
 pub(super) async fn expiry_after_give_up(cluster: &ColdCluster) -> Result<(), String> {
     cluster.ask("FLUSHALL").await?;
-    let world = cluster.scene.world();
-    world.nodes.iter().filter_map(|node| node.process.as_ref()).for_each(|it| it.node.plane.assume_give_up());
-    drop(world);
+    for process in cluster.scene.world().nodes.iter().filter_map(|node| node.process.as_ref()) {
+        process.node.plane.assume_give_up();
+    }
     expiry(cluster).await
 }
 
