@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use caskade_tests::{Builder, Client, Cluster, with_own_nodes, without_io_uring};
+use caskade_tests::tools::Tool;
+use caskade_tests::{
+    Builder, Client, Cluster, binary, eventually, run_for, with_own_nodes, without_io_uring,
+};
 use futures::future::try_join_all;
 use redis::cmd;
 use rustix::fs::{Advice, fadvise};
@@ -19,13 +22,18 @@ pub(super) async fn cool(cluster: &mut Cluster) -> Result<Client> {
     cluster.kill9_all()?;
     cluster.restart_all().await?;
     cluster.wait_converged(LIMIT).await?;
+    evict(cluster)?;
+    cluster.node(0)?.client().await
+}
+
+fn evict(cluster: &Cluster) -> Result<()> {
     for node in cluster.nodes() {
         let entries = std::fs::read_dir(node.data_dir().join("store"))?.flatten();
         for file in entries.filter_map(|entry| std::fs::File::open(entry.path()).ok()) {
             fadvise(&file, 0, None, Advice::DontNeed)?;
         }
     }
-    cluster.node(0)?.client().await
+    Ok(())
 }
 
 /// Reads and changes each key in one pipeline: no command may overtake one that waits for the disk.
@@ -105,6 +113,31 @@ fn node_that_may_not_use_io_uring_reports_it_and_does_the_same() {
         let mut cluster = Builder::new(3).variable("LD_PRELOAD", &sandbox).start().await?;
         serve_cold_data(&mut cluster).await.inspect_err(|_| cluster.print_logs())?;
         ensure!(cluster.node(0)?.complete_log().await?.contains(FALLBACK));
+        Ok(())
+    });
+}
+
+#[test]
+fn export_of_cold_lists_into_a_pipe_needs_no_file_beyond_the_limit_of_the_shell() {
+    with_own_nodes(LIMIT, async || {
+        let builder = Builder::new(1).arg("--max-file-size", "1M").arg("--max-value-bytes", "1M");
+        let mut cluster = builder.start().await?;
+        let mut client = cluster.node(0)?.client().await?;
+        let elements = Vec::from_iter((0..100).map(|number| format!("{number:200}")));
+        for list in 0..400 {
+            client.ask::<()>(cmd("RPUSH").arg(list).arg(&elements)).await?;
+        }
+        // A store reads the files without a hint when it opens, which warms them.
+        let hint = cluster.node(0)?.data_dir().join("store/0000000007.hint");
+        eventually("seven files have hints", LIMIT, async || Ok(std::fs::metadata(&hint)?)).await?;
+        cluster.kill9_all()?;
+        evict(&cluster)?;
+        let shell = Tool::shell("sh", &["wc"])?;
+        let mut limited = shell.command();
+        limited.args(["-c", "ulimit -c 0; ulimit -f 1000; $0 export --store $1 | wc -l"]);
+        limited.arg(binary("caskctl")?).arg(cluster.node(0)?.data_dir());
+        let finished = run_for(limited, LIMIT).await?;
+        ensure!(finished.stdout.trim() == "400", "{}{}", finished.stdout, finished.stderr);
         Ok(())
     });
 }

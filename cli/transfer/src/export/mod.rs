@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use caskade_api::databases::Databases;
-use caskade_api::{Status, escape};
+use caskade_api::{Status, advice, escape};
 use caskade_client::target::TargetArgs;
 use caskade_engine::Record;
 use caskade_engine::options::Budget;
@@ -93,8 +93,11 @@ pub async fn run(args: &ExportArgs, target: &TargetArgs, out: &mut Output) -> an
         }
     }
     if is_damaged {
-        say("caskctl: the store is damaged: keys are missing in the output, or older than they were; \
-             `caskctl store inspect --verify` lists the places");
+        let place = advice::quoted(&args.store.as_deref().unwrap_or(Path::new("DIR")).to_string_lossy());
+        say(&format!(
+            "caskctl: the store is damaged: keys are missing in the output, or older than they were; \
+             `caskctl store inspect --verify {place}` lists the places"
+        ));
     }
     Ok(Exit::yes(!is_damaged))
 }
@@ -237,6 +240,8 @@ fn write(
         true => sink.add(escape::lines(&part).as_bytes()).context(failed),
         false => sink.add(&part).context(failed),
     };
+    // Before the survey, which leaves a part of the cold pages in the page cache.
+    let spool = PageSpool::begin(&keys.store, scratch);
     let survey = if form == Form::Jsonl { Survey::default() } else { keys.survey()? };
     let (mut encoder, first) = Encoder::begin(form, is_exact, survey);
     if is_for_redis_6 {
@@ -244,25 +249,24 @@ fn write(
     }
     add(first)?;
     let mut lacks_pages = false;
-    let is_whole =
-        keys.each_with_pages(PageSpool::begin(&keys.store, scratch), |database, stored, pages| {
-            // The head of a string that lacks a page is no collection either.
-            let record = Record {
-                key: name_of(&stored.key),
-                ..collections::whole(stored, pages).unwrap_or_else(|_| stored.clone())
-            };
-            if !caskade_kv::is_head(record.user_flags) {
-                return encoder.string(database, &record, &mut add);
-            }
-            let collection = collections::open(stored, pages);
-            // A collection is whole or absent.
-            if keys.is_rescue && !collection.as_ref().is_ok_and(|collection| collection.check().is_ok()) {
-                lacks_pages = true;
-                return Ok(());
-            }
-            let written = encoder.collection((database, &record), &collection?, keys.time_ms, &mut add);
-            written.with_context(|| format!("cannot export {}", escape::quoted(&record.key)))
-        })?;
+    let is_whole = keys.each_with_pages(spool, |database, stored, pages| {
+        // The head of a string that lacks a page is no collection either.
+        let record = Record {
+            key: name_of(&stored.key),
+            ..collections::whole(stored, pages).unwrap_or_else(|_| stored.clone())
+        };
+        if !caskade_kv::is_head(record.user_flags) {
+            return encoder.string(database, &record, &mut add);
+        }
+        let collection = collections::open(stored, pages);
+        // A collection is whole or absent.
+        if keys.is_rescue && !collection.as_ref().is_ok_and(|collection| collection.check().is_ok()) {
+            lacks_pages = true;
+            return Ok(());
+        }
+        let written = encoder.collection((database, &record), &collection?, keys.time_ms, &mut add);
+        written.with_context(|| format!("cannot export {}", escape::quoted(&record.key)))
+    })?;
     keys.is_damaged |= lacks_pages || !is_whole;
     add(encoder.end())?;
     let out = sink.finish().context(failed)?;

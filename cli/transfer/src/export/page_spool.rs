@@ -17,6 +17,7 @@ use caskade_engine::slots::{Partition, all_partitions};
 use caskade_engine::spaces::{Space, TreeId, space_of, tree_of};
 use caskade_kv::Stop;
 use caskade_kv::collection::Source;
+use rustix::process::{Resource, getrlimit};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::collections::{StoredPages, tree_id};
@@ -47,6 +48,7 @@ struct Bucket {
     chunks: Vec<Chunk>,
     unwritten: Vec<u8>,
     page_bytes: u64,
+    has_heads: bool,
 }
 
 pub(super) struct PageSpool {
@@ -83,7 +85,10 @@ impl PageSpool {
         let key_bytes: u64 = all_partitions().map(|it| store.client_stats(it).live_bytes).sum();
         // With this size, a bucket takes as much memory as the unwritten chunks of all buckets.
         let bucket_bytes = page_bytes.saturating_mul(CHUNK_BYTES as u64).isqrt().max(BUCKET_BYTES_MIN);
-        let has_room = disk.f_bavail.saturating_mul(disk.f_frsize) / FREE_PER_BYTE >= page_bytes + key_bytes;
+        // A write beyond `ulimit -f` does not fail: its signal ends the program.
+        let file_bytes_max = getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX);
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize).min(file_bytes_max);
+        let has_room = free_bytes / FREE_PER_BYTE >= page_bytes + key_bytes;
         has_room.then(|| Self::new(file, page_bytes.div_ceil(bucket_bytes), OVERFILL_MAX * bucket_bytes))
     }
 
@@ -100,6 +105,7 @@ impl PageSpool {
         let number = self.number_of(tree);
         let bucket = &mut self.buckets[number];
         bucket.page_bytes += if is_page { record.stored_bytes() } else { 0 };
+        bucket.has_heads |= !is_page;
         if !self.has_failed && (!is_page || bucket.page_bytes <= self.page_bytes_max) {
             encode(record, &mut bucket.unwritten);
             if bucket.unwritten.len() >= CHUNK_BYTES {
@@ -142,7 +148,8 @@ impl PageSpool {
     ) -> io::Result<(Vec<Record>, BucketPages<'a>)> {
         let mut heads: Vec<Record> = Vec::new();
         let mut pages = BucketPages { loaded: HashMap::new(), stored: StoredPages(store) };
-        for chunk in &self.buckets[number].chunks {
+        let bucket = &self.buckets[number];
+        for chunk in bucket.chunks.iter().filter(|_| bucket.has_heads) {
             let mut bytes = vec![0; chunk.len];
             self.file.read_exact_at(&mut bytes, chunk.offset)?;
             if crc32fast::hash(&bytes) != chunk.checksum {
