@@ -45,7 +45,9 @@ async function main() {
   }
   const queues = process.argv.slice(2).map((port) => {
     const connection = { host: '127.0.0.1', port: Number(port), retryStrategy: () => 200 }
-    new Worker('jobs', work, { connection, ...WORKER }).on('completed', () => completed++).on('error', countError)
+    // By default a worker gives up a completion after 20 attempts to connect, and marks that job as failed.
+    const options = { connection: { ...connection, maxRetriesPerRequest: null }, ...WORKER }
+    new Worker('jobs', work, options).on('completed', () => completed++).on('error', countError)
     return new Queue('jobs', { connection }).on('error', countError)
   })
   const producers = queues.flatMap((queue) => Array.from({ length: PRODUCERS }, () => produce(queue)))
