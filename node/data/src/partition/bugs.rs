@@ -60,6 +60,8 @@ caskade_engine::planted_bugs! {
         LostPieceRunsAgain,
         /// R14: a new primary replaces the strays of a syncing copy before those of an in-sync one.
         SyncingCopyGoesFirst,
+        /// R8: a new primary serves nothing for as long as an in-sync replica with a lease does not answer.
+        RecoveryAwaitsSlowFollower,
         /// R14: a new primary settles its in-sync copies one by one.
         SettlesCopiesApart,
         /// R24: the first node that adopts a lowered limit evicts the excess of all.

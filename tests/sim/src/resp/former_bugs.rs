@@ -65,6 +65,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::PublishesBeforeTail => replication::write_overtakes_the_tail,
     Mutation::HeadBeforePages => replication::append_fails_before_the_copy_of_its_key,
     DataBug::SyncingCopyGoesFirst => replication::former_primary_returns_before_a_follower_is_reconciled,
+    DataBug::RecoveryAwaitsSlowFollower => replication::follower_does_not_answer_a_new_primary,
     DataBug::SettlesCopiesApart => replication::two_followers_have_different_strays,
     DataBug::AbandonedLockStays => requests::transaction_gives_up_behind_a_lock,
     FrontEndBug::RunsUnreadBehindFailure => pipelines::write_fails_before_unread_commands,

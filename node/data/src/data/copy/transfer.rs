@@ -1,5 +1,6 @@
 //! Calls to a replica during a transfer: its digest, and the keys and contents of its records.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,8 +21,8 @@ use crate::data::shared::Shared;
 use crate::id::{Epoch, NodeId, Partition, Term};
 use crate::kv::Effect;
 use crate::mutation::{Mutation, planted};
-use crate::net::{Class, wire};
-use crate::partition::{AssignedFollower, PrimaryEvent, Rejection, record, version};
+use crate::net::{CallError, Class, wire};
+use crate::partition::{AssignedFollower, DataBug, PrimaryEvent, Rejection, record, version};
 
 /// Positions whose keys one message requests.
 pub(crate) const POSITIONS_PER_ASK: usize = 64;
@@ -171,8 +172,10 @@ impl Transfers {
         let Some(Some((mine, theirs, session))) = asked else {
             return Err(CopyError::Void);
         };
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, theirs).await;
-        let body = answer.map_err(|_| unanswered())?.map_err(|error| unreachable(&error))?;
+        // The frame takes the way of a write, so it gets the same time.
+        let patience_ms = self.shared.limits.replica_timeout_ms + self.shared.disk_waits.waited().recently_ms;
+        let body =
+            self.answer_to(theirs, (partition, term, node), Duration::from_millis(patience_ms)).await?;
         let (answer, disk) = read_replication_answer(body);
         if let Some(disk) = disk {
             self.shared.disks.note(node, disk);
@@ -323,24 +326,45 @@ impl Transfers {
     pub(crate) async fn bulk(&self, transfer: Transfer, action: BulkAction) -> Result<BulkAnswer, CopyError> {
         let Transfer { partition, term, node, assigned, session, .. } = transfer;
         let body = Bulk { partition, term, assigned, session, action }.encode();
-        let answer =
-            tokio::time::timeout(ANSWER_TIMEOUT, self.shared.peers.call(node, Class::Bulk, body)).await;
-        let body = answer.map_err(|_| unanswered())?.map_err(|error| unreachable(&error))?;
+        let call = self.shared.peers.call(node, Class::Bulk, body);
+        let body = self.answer_to(call, (partition, term, node), ANSWER_TIMEOUT).await?;
         wire::decode::<BulkAnswer, MESSAGE_BYTES_MAX>(&body)
             .map_err(|error| CopyError::Refused(format!("its answer cannot be decoded: {error}")))
+    }
+
+    /// Waits for a replica's answer. After `patience` it takes the replica out, if a recovery and so all
+    /// clients of the partition wait for it (rule R8).
+    async fn answer_to(
+        &self,
+        call: impl Future<Output = Result<Bytes, CallError>>,
+        (partition, term, node): (Partition, Term, NodeId),
+        patience: Duration,
+    ) -> Result<Bytes, CopyError> {
+        let suspend = |primary: &mut PrimaryState| {
+            !DataBug::RecoveryAwaitsSlowFollower.is_planted() && primary.suspend_unreconciled(node)
+        };
+        let mut call = pin!(call);
+        let answer = match tokio::time::timeout(patience, &mut call).await {
+            Err(_) if self.cells.with_primary(partition, term, suspend) == Some(true) => {
+                return Err(unanswered(patience));
+            }
+            Err(_) => tokio::time::timeout(ANSWER_TIMEOUT.saturating_sub(patience), call).await,
+            answered => answered,
+        };
+        answer.map_err(|_| unanswered(ANSWER_TIMEOUT))?.map_err(|error| unreachable(&error))
     }
 }
 
 async fn await_digest(digest: oneshot::Receiver<u64>) -> Result<u64, CopyError> {
     let digest = tokio::time::timeout(ANSWER_TIMEOUT, digest).await;
-    digest.map_err(|_| unanswered())?.map_err(|_| CopyError::Void)
+    digest.map_err(|_| unanswered(ANSWER_TIMEOUT))?.map_err(|_| CopyError::Void)
 }
 
-fn unanswered() -> CopyError {
-    CopyError::Unreachable(format!("no answer within {} s", ANSWER_TIMEOUT.as_secs()))
+fn unanswered(waited: Duration) -> CopyError {
+    CopyError::Unreachable(format!("no answer within {} s", waited.as_secs()))
 }
 
-fn unreachable(error: &crate::net::CallError) -> CopyError {
+fn unreachable(error: &CallError) -> CopyError {
     CopyError::Unreachable(format!("{error:?}"))
 }
 

@@ -34,6 +34,16 @@ impl<A, W, D> Primary<A, W, D> {
         }
     }
 
+    /// Proposes the same if the recovery has yet to make that follower equal, and needs none of its records
+    /// (R5). Returns whether it did.
+    pub(crate) fn suspend_unreconciled(&mut self, node: NodeId) -> bool {
+        let is_awaited = !self.lacks_tail() && self.unreconciled().contains(&node);
+        if is_awaited {
+            self.suspend(node);
+        }
+        is_awaited
+    }
+
     /// Returns the waiters of the writes that have been pending for `timeout_ms`. The writes stay pending.
     pub(crate) fn overdue_waiters(&mut self, now_ms: u64, timeout_ms: u64) -> impl Iterator<Item = &mut W> {
         let overdue =

@@ -185,3 +185,22 @@ pub(super) async fn two_followers_have_different_strays(
     cluster.apply(&[Fault::Open(former, first)]);
     watch_pair(&cluster, second, &keys).await
 }
+
+pub(super) async fn follower_does_not_answer_a_new_primary(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, [x, _], [former, primary, follower]) = form_with_pair(rng, traces).await?;
+    let [from, to] = [follower, primary].map(|node| cluster.id(node));
+    cluster.apply(&[Fault::Kill(former)]);
+    cluster.until_primary(primary, &x).await?;
+    cluster.world().network.delay_link(from, to, Duration::from_secs(12));
+    sleep_ms(2 * cluster.plane(primary)?.limits().replica_timeout_ms).await;
+    let state = cluster.world().log.state();
+    let is_out = state.partition(partition_of(x.as_bytes())).is_some_and(|it| !it.is_in_sync(from));
+    demand(is_out, || "the new primary still waits for its follower".to_owned())?;
+    let value = cluster.ask(primary, &format!("GET {x}")).await?;
+    demand(value == Reply::text("old"), || format!("the key has the value {value:?}"))?;
+    cluster.world().network.heal();
+    cluster.wait_whole().await
+}
