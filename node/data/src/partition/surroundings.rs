@@ -1,4 +1,4 @@
-//! What an execution at a primary may learn about its node: the store, the lease, the times and the limits.
+//! Gives a primary that executes a request access to its node's store, lease, clocks and limits.
 
 use caskade_engine::Record;
 
