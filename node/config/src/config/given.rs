@@ -116,9 +116,15 @@ fn gather_env(given: &mut Given, mut env: HashMap<String, String>) {
     }
 }
 
+/// Returns whether a line has the form of those in `redis.conf`: a name and values, without `=`.
+fn is_directive_of_redis(line: &str) -> bool {
+    !line.contains('=') && line.split_whitespace().count() > 1
+}
+
 /// Takes the keys of a settings file. Syntax errors become problems that name their lines; the keys that
 /// could be parsed are still checked.
 fn gather_file(given: &mut Given, path: &Path, text: &str) {
+    const REDIS_CONF_HINT: &str = "; if this is a redis.conf, docs/coming-from-redis.md translates it";
     let line_of = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     let at = |offset: usize, key: &str| Source::File {
         path: path.to_owned(),
@@ -129,8 +135,13 @@ fn gather_file(given: &mut Given, path: &Path, text: &str) {
     let mut broken_lines = Vec::new();
     for error in &errors {
         let offset = error.span().map_or(0, |span| span.start);
-        broken_lines.push(line_of(offset));
-        given.problems.push(Problem::new(&at(offset, ""), format!("not valid TOML: {}", error.message())));
+        let line = line_of(offset);
+        let is_of_redis = text.lines().nth(line - 1).is_some_and(is_directive_of_redis);
+        let hint = if is_of_redis && broken_lines.is_empty() { REDIS_CONF_HINT } else { "" };
+        broken_lines.push(line);
+        given
+            .problems
+            .push(Problem::new(&at(offset, ""), format!("not valid TOML: {}{hint}", error.message())));
     }
     for (key, value) in table.get_ref() {
         let name: &str = key.get_ref();
