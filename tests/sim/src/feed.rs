@@ -173,14 +173,15 @@ impl Reader {
 
 /// The live records of a partition, as a reader has received them.
 #[derive(Debug, Default)]
-struct Mirror {
-    position: Position,
+pub(crate) struct Mirror {
+    pub(crate) position: Position,
     records: BTreeMap<Bytes, Record>,
-    followed: Followed,
+    pub(crate) followed: Followed,
 }
 
 impl Mirror {
-    fn apply(&mut self, page: NewRecords) -> Result<(), String> {
+    /// Applies a page, or begins again at a gap. Fails if the page shows a missed change.
+    pub(crate) fn apply(&mut self, page: NewRecords) -> Result<(), String> {
         let Some(next) = self.position.after_page(page.up_to, page.horizon) else {
             (self.position, self.records) = Default::default();
             self.followed.gaps += 1;

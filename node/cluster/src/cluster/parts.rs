@@ -35,6 +35,8 @@ pub(super) const FAILOVERS: u16 = 8;
 pub(super) const GIVEN_UP: u16 = 9;
 /// Number of the former member whose place a member has taken.
 pub(super) const PREDECESSOR: u16 = 10;
+/// Number of the terms that began with a gap in the feed of changes.
+pub(super) const FEED_GAPS: u16 = 11;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
 // `DocumentName::LIMITS` has number 17.
 

@@ -34,7 +34,7 @@ impl Change {
             | Self::Empty { .. } => 2,
             Self::WeighHomes { .. } | Self::Outdate { .. } => 4,
             Self::BeginTerm { .. } | Self::WriteAlone { .. } | Self::Reassembled { .. } => 5,
-            Self::PublishAlone { .. } => 6,
+            Self::PublishAlone { .. } | Self::ReassembledWithGap { .. } => 6,
             Self::Found { .. }
             | Self::Register(_)
             | Self::DeclareDown { .. }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::absence::{Absence, Absences, Base, TermStart};
-use super::parts::ABSENCES;
+use super::parts::{ABSENCES, FEED_GAPS};
 use super::state::{Change, ClusterState, PrimaryRef, Rejected, ReplicaRef, ReplicaRole, Tail};
 use crate::id::{Epoch, Incarnation, NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
@@ -26,6 +26,10 @@ pub struct Reassembly {
     pub unshared: Vec<Tail>,
 }
 
+/// For each partition, the newest term that began with [`Change::ReassembledWithGap`].
+#[doc(hidden)]
+pub type FeedGaps = BTreeMap<Partition, Term>;
+
 /// The parts that the changes of one entry edit together, so that each is decoded once.
 #[derive(Default)]
 struct Edits {
@@ -34,6 +38,8 @@ struct Edits {
     failovers: Vec<(Partition, Term, u64)>,
     /// The partitions that now rest on the directory of each node.
     trusted: BTreeMap<NodeId, Vec<Partition>>,
+    /// The new gaps.
+    feed_gaps: FeedGaps,
 }
 
 impl Edits {
@@ -63,6 +69,12 @@ impl ClusterState {
             }
         }
         Some(Reassembly { base: base.node, sources, unshared })
+    }
+
+    /// Returns the gaps that reassemblies have caused. There are none before peer protocol 6.
+    #[doc(hidden)]
+    pub fn feed_gaps(&self) -> FeedGaps {
+        self.part(FEED_GAPS, None)
     }
 
     /// Returns whether a node may propose [`Change::WriteAlone`]. Voters that are down still commit entries
@@ -96,12 +108,23 @@ impl ClusterState {
             Change::Reassembled { partition, term, base } => {
                 Some(self.promote_base(&mut edits, (*partition, *term), base, epoch))
             }
+            Change::ReassembledWithGap { partition, term, base } => {
+                let promoted = self.promote_base(&mut edits, (*partition, *term), base, epoch);
+                let entry = self.partition(*partition).filter(|_| promoted.is_ok());
+                edits.feed_gaps.extend(entry.map(|entry| (*partition, entry.term)));
+                Some(promoted)
+            }
             _ => None,
         };
         let results: Vec<_> = changes.iter().map(apply).collect();
         if results.contains(&Some(Ok(()))) {
             self.set_part(ABSENCES, None, &edits.absences, epoch);
             self.note_failovers(&edits.failovers, epoch);
+            if !edits.feed_gaps.is_empty() {
+                let mut gaps = self.feed_gaps();
+                gaps.extend(edits.feed_gaps);
+                self.set_part(FEED_GAPS, None, &gaps, epoch);
+            }
             for (node, partitions) in edits.trusted {
                 self.trust(node, &partitions, epoch);
             }

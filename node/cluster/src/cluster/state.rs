@@ -471,6 +471,17 @@ pub enum Change {
         /// Cluster time in seconds since 1970; `None`: no client gets an acknowledgement of these writes.
         acknowledges_since_s: Option<u64>,
     },
+    /// Like [`Self::Reassembled`], for a base whose keys got new versions when it took strays back. Readers
+    /// of the feed may have passed these versions, so the new term begins with a gap.
+    #[doc(hidden)]
+    ReassembledWithGap {
+        /// The partition.
+        partition: Partition,
+        /// The term in which its primary is down.
+        term: Term,
+        /// The base.
+        base: ReplicaRef,
+    },
 }
 
 /// The newest records of a new primary, which it may be the only node to have.
@@ -488,7 +499,13 @@ impl Change {
     /// Returns whether the change may be committed a little later, together with others, because no caller
     /// waits for it.
     pub fn can_wait(&self) -> bool {
-        matches!(self, Self::CaughtUp { .. } | Self::ResumeReplica { .. } | Self::Reassembled { .. })
+        matches!(
+            self,
+            Self::CaughtUp { .. }
+                | Self::ResumeReplica { .. }
+                | Self::Reassembled { .. }
+                | Self::ReassembledWithGap { .. }
+        )
     }
 }
 

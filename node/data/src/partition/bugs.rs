@@ -22,6 +22,8 @@ caskade_engine::planted_bugs! {
         BaseForgetsPast,
         /// R1: the records that take strays back share one version, and count as a contradiction.
         StraysShareVersion,
+        /// R31: a reader of the feed misses the records that take strays back, and learns of no gap.
+        ReversalsEscapeFeed,
         /// R26: a request for locks stays parked after its transaction has given up.
         AbandonedLockStays,
         /// A node without the committed state lists no keys of other databases than 0.

@@ -6,6 +6,7 @@
 
 pub(super) mod cluster;
 mod crowds;
+mod feed;
 mod history;
 mod lone_writes;
 mod pipelines;
@@ -59,6 +60,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::ClaimsRemovedInheritance => history::copy_removes_files_from_before_its_own_history,
     DataBug::HistoryAwaitsClients => history::new_node_receives_copies_before_it_serves_clients,
     DataBug::BaseForgetsPast => history::base_dies_at_its_promotion,
+    DataBug::ReversalsEscapeFeed => feed::reader_has_passed_the_reversal_of_a_stray,
     DataBug::StraysShareVersion => replication::base_takes_the_strays_of_several_keys_back,
     DataBug::CompactsUnconfirmed => replication::base_compacts_the_pages_that_a_stray_has_replaced,
     DataBug::NewTermConfirmsStrays => replication::base_compacts_the_pages_that_a_stray_has_replaced,

@@ -132,7 +132,13 @@ impl Roles {
                 *primary = live_primary(&state, partition);
             }
         }
-        self.shared.view.replace(View { state: state.clone(), absences, takes_part, primaries });
+        self.shared.view.replace(View {
+            state: state.clone(),
+            absences,
+            feed_gaps: state.feed_gaps(),
+            takes_part,
+            primaries,
+        });
         self.keep_states_for_recoveries();
         self.cells.is_sole.store(takes_part.is_some() && self.is_sole_in(&state), Ordering::SeqCst);
         self.cut_off_the_dead(&former.state, &state);

@@ -15,6 +15,7 @@ use crate::cluster::reassembly::Reassembly;
 use crate::cluster::state::{Change, ReplicaRef};
 use crate::data::copy::{CopyError, Transfer};
 use crate::id::{Partition, Term};
+use crate::partition::{DataBug, is_reversal};
 use crate::recovery::{Evidence, WaitReason, check_unshared_tails};
 
 /// Pauses before the second attempt, and the longest one. A source may not have followed the state yet.
@@ -36,7 +37,11 @@ struct Due {
 /// Result of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Attempt {
-    Complete,
+    /// The copy has every published write.
+    Complete {
+        /// Whether some of its keys have another version than the primary has published.
+        has_reversals: bool,
+    },
     /// The records do not fit the starts of the terms.
     Unproven(WaitReason),
     /// Nothing was fetched, because that would end the partition's history.
@@ -102,9 +107,13 @@ impl Roles {
                     );
                 }
             }
-            if last == Some(Attempt::Complete) {
+            if let Some(Attempt::Complete { has_reversals }) = last {
                 self.look_back.prepare_promotion();
-                self.shared.propose(Change::Reassembled { partition, term, base });
+                self.shared.propose(if has_reversals && self.shared.state().uses_protocol_6() {
+                    Change::ReassembledWithGap { partition, term, base }
+                } else {
+                    Change::Reassembled { partition, term, base }
+                });
             }
             sleep(if last.is_some() { PAUSE_MAX } else { pause }).await;
             pause = (2 * pause).min(PAUSE_MAX);
@@ -141,6 +150,27 @@ impl Roles {
         }
         newer.store_in_batches(reversals).await?;
         newer.take_all().await?;
-        self.reconciler.transfers.sync_taken().await.map(|()| Attempt::Complete)
+        self.reconciler.transfers.sync_taken().await?;
+        let has_reversals = self.has_reversals(due).await && !DataBug::ReversalsEscapeFeed.is_planted();
+        Ok(Attempt::Complete { has_reversals })
+    }
+
+    /// Returns whether this copy has a live record that took a stray of the absence back. The store is asked,
+    /// because an interrupted reassembly, here or on a source, may have written it.
+    async fn has_reversals(&self, due: &Due) -> bool {
+        let Some(first) = due.starts.first() else { return false };
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let entries;
+            (entries, next) = self.shared.engine.inventory_page(due.partition, from);
+            if entries
+                .iter()
+                .any(|it| !it.tombstone && it.version > first.tail.highest && is_reversal(it.version))
+            {
+                return true;
+            }
+            tokio::task::yield_now().await;
+        }
+        false
     }
 }

@@ -7,6 +7,7 @@ use arc_swap::{ArcSwap, Guard};
 use caskade_engine::slots::PARTITIONS;
 
 use crate::cluster::absence::Absences;
+use crate::cluster::reassembly::FeedGaps;
 use crate::cluster::state::ClusterState;
 use crate::id::{Epoch, Incarnation, NodeId, Partition};
 use crate::partition::{fingerprint_of_losses, version};
@@ -17,6 +18,8 @@ pub(crate) struct View {
     pub(crate) state: Arc<ClusterState>,
     /// Its absences, decoded.
     pub(crate) absences: Absences,
+    /// Its gaps in the feed, decoded.
+    pub(crate) feed_gaps: FeedGaps,
     /// Incarnation under which this node holds its roles; `None`: it holds no role.
     pub(crate) takes_part: Option<Incarnation>,
     /// The live primary of each partition.
@@ -39,7 +42,13 @@ impl Default for Committed {
     /// Creates the view of a node that knows no cluster.
     fn default() -> Self {
         let primaries = vec![None; usize::from(PARTITIONS)];
-        let view = View { state: Arc::default(), absences: Absences::default(), takes_part: None, primaries };
+        let view = View {
+            state: Arc::default(),
+            absences: Absences::default(),
+            feed_gaps: FeedGaps::new(),
+            takes_part: None,
+            primaries,
+        };
         Self {
             generations: (0..PARTITIONS).map(|_| AtomicU64::new(0)).collect(),
             assumed_start: AtomicU64::new(0),

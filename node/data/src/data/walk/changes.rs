@@ -19,6 +19,7 @@ use crate::data::ask::damaged;
 use crate::data::message::{Answer, ChangesQuery, NewRecords, Request};
 use crate::id::Partition;
 use crate::kv::Failure;
+use crate::partition::version;
 
 /// Bytes of records after which a page ends.
 const PAGE_BYTES: u64 = 256 << 10;
@@ -110,7 +111,14 @@ impl Walker {
 
     /// Returns the version that a reader of this node's copy reaches when it has read all changes.
     pub fn newest_version(&self, partition: Partition) -> u64 {
-        self.shared.engine.partition_stats(partition).highest_version.max(self.shared.horizon(partition))
+        self.shared.engine.partition_stats(partition).highest_version.max(self.horizon(partition))
+    }
+
+    /// Returns the horizon of the feed. A reassembly that takes strays back loses no write, so only readers
+    /// need to know of it: it gives keys new versions below those that they may have passed.
+    fn horizon(&self, partition: Partition) -> u64 {
+        let gap = self.shared.view.load().feed_gaps.get(&partition).map_or(0, |term| version(*term, 0));
+        self.shared.horizon(partition).max(gap)
     }
 
     /// Returns a page of this node's copy; `None` as soon as `may_read` returns false.
@@ -124,7 +132,7 @@ impl Walker {
             match self.step(move |walker| walker.read(query)).await? {
                 // The copy may have been dropped while a reader waited for the disk.
                 Some(_) if !may_read() => {}
-                Some(page) if page.horizon == self.shared.horizon(partition) => return Ok(Some(page)),
+                Some(page) if page.horizon == self.horizon(partition) => return Ok(Some(page)),
                 // A merge has collected tombstones during the read.
                 Some(_) => {}
                 None => {
@@ -144,7 +152,7 @@ impl Walker {
         &self,
         ChangesQuery { partition, after, count, .. }: ChangesQuery,
     ) -> Result<Option<NewRecords>, ReadError> {
-        let (engine, horizon) = (&self.shared.engine, self.shared.horizon(partition));
+        let (engine, horizon) = (&self.shared.engine, self.horizon(partition));
         let before = engine.partition_stats(partition);
         let changes =
             || engine.found_changes(partition, after.unwrap_or(u64::MAX), PAGE_BYTES, count.get() as usize);
