@@ -14,11 +14,11 @@ use super::retention::Retention;
 use super::shared::Shared;
 use super::sweeper::Sweeper;
 use crate::cluster::events::Severity;
-use crate::cluster::state::{Change, ClusterState, PrimaryRef, ReplicaRole};
+use crate::cluster::state::{Change, ClusterState, PartitionState, PrimaryRef, ReplicaRole};
 use crate::cluster::terms::TERM_MAX;
 use crate::id::{NodeId, Partition};
 use crate::kv::Failure;
-use crate::partition::{Follower, Phase, PrimaryEvent, SEQUENCE_MAX};
+use crate::partition::{DataBug, Follower, Phase, PrimaryEvent, SEQUENCE_MAX};
 
 /// Time for which a primary retries the append of a write that other nodes may hold, before it gives the
 /// partition up.
@@ -81,6 +81,7 @@ impl Maintenance {
         let renewed_at = self.shared.renewed_at.load(Ordering::Relaxed);
         let followers_min = self.shared.redundancy.followers_min();
         let (mut lagging, mut timed_out) = (BTreeSet::new(), BTreeSet::new());
+        let mut needed = BTreeSet::new();
         for partition in all_partitions() {
             let stuck = self.cells.with_role(partition, |role| {
                 let Role::Primary(primary) = role else { return None };
@@ -88,6 +89,9 @@ impl Maintenance {
                 timed_out.extend(primary.lagging(now_ms, timeout_ms).map(Follower::node));
                 primary.suspend_slow(now_ms, timeout_ms);
                 primary.set_followers_min(followers_min);
+                if primary.lacks_followers() && !DataBug::PauseKeepsNeededCopyOut.is_planted() {
+                    needed.extend(state.partition(partition).into_iter().flat_map(away_nodes));
+                }
                 primary.repeat_request_to_write_alone();
                 self.shared.redundancy.confirm(partition, primary.confirmed());
                 // A recovery may need records that only the slow node has (R5).
@@ -104,6 +108,7 @@ impl Maintenance {
                 self.shared.propose(Change::StepDown(PrimaryRef { partition, term, incarnation }));
             }
         }
+        needed.into_iter().for_each(|node| self.shared.probations.lock().shorten(node));
         self.judge_followers(&state, (&lagging, &timed_out), own_wait_ms);
     }
 
@@ -158,6 +163,11 @@ impl Maintenance {
             });
         }
     }
+}
+
+/// Returns the nodes whose copies of a partition are away.
+fn away_nodes(entry: &PartitionState) -> impl Iterator<Item = NodeId> {
+    entry.replicas.iter().filter(|it| it.role == ReplicaRole::Away).map(|it| it.node)
 }
 
 /// Returns whether a primary can begin a new term now. That makes its copies begin again, so it waits for

@@ -64,6 +64,8 @@ caskade_engine::planted_bugs! {
         SyncingCopyGoesFirst,
         /// R8: a new primary serves nothing for as long as an in-sync replica with a lease does not answer.
         RecoveryAwaitsSlowFollower,
+        /// R8: a replica stays out for a grown pause, although all writes are refused without it.
+        PauseKeepsNeededCopyOut,
         /// R14: a new primary settles its in-sync copies one by one.
         SettlesCopiesApart,
         /// R24: the first node that adopts a lowered limit evicts the excess of all.

@@ -79,6 +79,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::DatesByGuess => requests::rebooted_node_with_a_wrong_clock_dies_at_a_pop,
     DataBug::NewMemberMissesSilently => requests::node_publishes_before_it_knows_a_new_member,
     DataBug::ConfirmsLoneWrite => lone_writes::follower_dies_before_scripts,
+    DataBug::PauseKeepsNeededCopyOut => lone_writes::only_follower_is_cut_off_again_and_again,
     DataBug::UpkeepWritesAlone => lone_writes::upkeep_is_due_while_the_follower_is_away,
     DataBug::ReadersAwaitFollower => lone_writes::follower_dies_amid_transactions,
     DataBug::DoubtOutlastsFailover => lone_writes::decider_dies_before_its_answer,

@@ -97,6 +97,16 @@ impl Probations {
         due
     }
 
+    /// Takes the growth of a node's pause back, because writes are refused without its copies. The pause then
+    /// saves no client a wait.
+    pub(crate) fn shorten(&mut self, node: NodeId) {
+        if let Some(record) = self.records.get_mut(&node)
+            && let Some(until_ms) = &mut record.out_until_ms
+        {
+            *until_ms -= std::mem::replace(&mut record.pause_ms, RESUME_PAUSE_MS) - RESUME_PAUSE_MS;
+        }
+    }
+
     /// Notes whether a node answered a probe in time.
     pub(crate) fn probed(&mut self, node: NodeId, in_time: bool) {
         if let Some(record) = self.records.get_mut(&node) {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use caskade_engine::slots::partition_of;
+use caskade_node::cluster::state::ClusterState;
 use caskade_node::config::Settings;
 use rand::rngs::StdRng;
 
@@ -156,4 +158,26 @@ pub(super) async fn decider_dies_before_its_answer(rng: &mut StdRng, traces: &Tr
     let reply = wire.replies(4).await.pop();
     let expected = Reply::List(vec![Reply::Int(40), Reply::Int(1)]);
     demand(reply == Some(expected), || format!("the transaction gets {reply:?}"))
+}
+
+/// Each relapse would make the follower's pause four times as long.
+pub(super) async fn only_follower_is_cut_off_again_and_again(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, _) = pair_and_witness(rng, traces).await?;
+    let (key, [primary, follower]) = cluster.key_beside_coordinator();
+    let (partition, id) = (partition_of(key.as_bytes()), cluster.id(follower));
+    let is_out = |state: &ClusterState| state.partition(partition).is_some_and(|it| !it.is_in_sync(id));
+    for round in 1..=3 {
+        cluster.apply(&[Fault::Block(primary, follower)]);
+        let _pending = cluster.send(primary, &format!("SET {key} pending"))?;
+        cluster.until_committed("the follower is taken out", is_out).await?;
+        cluster.apply(&[Fault::Open(primary, follower)]);
+        sleep_ms(10_000).await;
+        let written = cluster.ask(primary, &format!("SET {key} {round}")).await;
+        demand(written.is_ok(), || format!("writes are refused 10 s after cut {round}"))?;
+        cluster.wait_whole().await?;
+    }
+    Ok(())
 }
