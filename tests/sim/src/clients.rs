@@ -158,7 +158,9 @@ impl Clients {
             (Ask::Read, Reply::Value(Some(value)))
                 if self.pairs && contains(&key, "key") && rng.random_ratio(1, 4) =>
             {
-                let value = value.clone();
+                // A copy, as through a socket. The buffer counts in the pool of the node that has read it,
+                // and a task of a killed node is never dropped.
+                let value = Bytes::copy_from_slice(value);
                 let ask = if rng.random() { Ask::DeleteIf(value) } else { Ask::SetIf(value, self.value(1)) };
                 self.read_anywhere(rng, key, ask).await;
             }
