@@ -58,6 +58,8 @@ caskade_engine::planted_bugs! {
         HotKeysSplitQueues,
         /// On slow links, such pipelines run apart after one wait in vain, and never form a crowd.
         CrowdScattersOnSlowLinks,
+        /// After one slow group, a backlog of such pipelines runs beside the new ones, and takes their locks.
+        BacklogLosesCrowd,
         /// R7: an entry node executes a delegated piece whose answer it has lost, without its receipt.
         LostPieceRunsAgain,
         /// R14: a new primary replaces the strays of a syncing copy before those of an in-sync one.

@@ -73,6 +73,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     FrontEndBug::RunsUnreadBehindFailure => pipelines::write_fails_before_unread_commands,
     DataBug::HotKeysSplitQueues => crowds::pipelines_of_all_nodes_share_their_locks_and_votes,
     DataBug::CrowdScattersOnSlowLinks => crowds::crowd_forms_on_slow_links,
+    DataBug::BacklogLosesCrowd => crowds::backlog_has_one_slow_group,
     DataBug::LostPieceRunsAgain => crowds::node_fails_with_the_pieces_of_others,
     DataBug::FirstNodeEvictsAll => requests::one_node_learns_of_a_lowered_limit_first,
     DataBug::ListsWithoutState => requests::new_node_lists_another_database,

@@ -34,10 +34,17 @@ async fn form(rng: &mut StdRng, traces: &Traces) -> Result<SceneCluster, String>
 }
 
 /// The clients of a scene.
-#[derive(Default)]
 struct Crowd {
+    clients: usize,
+    depth: usize,
     commands: Cell<u64>,
     is_stopped: Cell<bool>,
+}
+
+impl Default for Crowd {
+    fn default() -> Self {
+        Self { clients: CLIENTS, depth: DEPTH, commands: Cell::new(0), is_stopped: Cell::new(false) }
+    }
 }
 
 impl Crowd {
@@ -60,18 +67,18 @@ impl Crowd {
                     1 => hot.to_owned(),
                     rank => format!("rank{rank}"),
                 };
-                let keys = (1..DEPTH).map(skewed).chain([format!("own{number}")]);
+                let keys = (1..self.depth).map(skewed).chain([format!("own{number}")]);
                 let pipeline: Vec<Words> = keys.map(|key| words(&format!("INCR {key}"))).collect();
                 let replies: Vec<Reply> = wire.exchange(&pipeline).await;
                 count += 1;
-                demand(!is_checked || replies.get(DEPTH - 1) == Some(&Reply::Int(count)), || {
+                demand(!is_checked || replies.get(self.depth - 1) == Some(&Reply::Int(count)), || {
                     format!("pipeline {count} gets {replies:?}")
                 })?;
-                self.commands.update(|commands| commands + DEPTH as u64);
+                self.commands.update(|commands| commands + self.depth as u64);
             }
             Ok(is_checked.then_some(count))
         };
-        try_join_all((0..CLIENTS).map(client)).await
+        try_join_all((0..self.clients).map(client)).await
     }
 }
 
@@ -111,6 +118,31 @@ pub(super) async fn crowd_forms_on_slow_links(rng: &mut StdRng, traces: &Traces)
         demand(commands >= 3_000, || format!("a second has {commands} commands"))
     };
     try_join(crowd.run(&cluster, rng.random(), "hot", None), measure).await.map(drop)
+}
+
+/// Each node has pipelines for several groups, as under overload, when one node freezes for a moment. Within
+/// four seconds, the groups take turns again.
+pub(super) async fn backlog_has_one_slow_group(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let cluster: SceneCluster = form(rng, traces).await?;
+    cluster.world().network.fix_delay(Duration::from_millis(8));
+    let crowd = Crowd { clients: 60, depth: 400, ..Crowd::default() };
+    let disturb = async {
+        sleep_ms(1_000).await;
+        cluster.apply(&[Fault::Pause(1)]);
+        sleep_ms(450).await;
+        cluster.apply(&[Fault::Resume(1)]);
+        let mut halves: Vec<[u64; 2]> = Vec::new();
+        while !halves.last().is_some_and(|[locks, votes]| 100 * locks < LOCKS_PERCENT * votes) {
+            demand(halves.len() < 8, || format!("the locks and votes of each half second are {halves:?}"))?;
+            let before: TransactionCounts = counts_of(&cluster.world());
+            sleep_ms(500).await;
+            let after: TransactionCounts = counts_of(&cluster.world());
+            halves.push([after.locks - before.locks, after.votes - before.votes]);
+        }
+        crowd.is_stopped.set(true);
+        Ok(())
+    };
+    try_join(crowd.run(&cluster, rng.random(), "hot", None), disturb).await.map(drop)
 }
 
 /// The node that executes the pieces of the others dies when their votes are durable. In a second cluster it

@@ -5,7 +5,7 @@
 //! groups of such queues pass a [gate](super::gate) one at a time, on all nodes.
 //!
 //! Invariants (rule R26): a crowd is only a hint, on which no result depends. It leaves a queue whose group
-//! is slow.
+//! is slow, and returns to a backlog when that group has ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,6 +46,10 @@ impl HotKeys {
         Some(Self { hottest, weights: uses.into_iter().map(weigh).collect() })
     }
 
+    fn overlap(&self, other: &Self) -> bool {
+        self.weights.keys().any(|hash| other.weights.contains_key(hash))
+    }
+
     /// Adds the fading weights of earlier groups. One group is too small a sample for all nodes to agree.
     fn add_earlier(&mut self, earlier: &Self) {
         for (hash, (weight, partition)) in earlier.weights.iter().filter(|(_, it)| it.0 > USE_WEIGHT) {
@@ -84,9 +88,13 @@ impl Crowd {
     }
 
     /// Notes a wide group, unless another queue has lately done so. Two would share the work for ever.
-    pub(crate) fn renew(&mut self, queue: u64, mut keys: HotKeys, gathering: Gathering) {
+    ///
+    /// A queue that `has_more_work` on the same keys takes the crowd all the same. Its groups would otherwise
+    /// run without the gate, and slow the others down until each of those has lost the crowd too.
+    pub(crate) fn renew(&mut self, queue: u64, mut keys: HotKeys, gathering: Gathering, has_more_work: bool) {
         let now: Instant = Instant::now();
-        if self.0.as_ref().is_none_or(|it| it.queue == queue || it.since + CROWD_TIME <= now) {
+        let yields = |it: &Noted| it.since + CROWD_TIME <= now || (has_more_work && keys.overlap(&it.keys));
+        if self.0.as_ref().is_none_or(|it| it.queue == queue || yields(it)) {
             self.present().inspect(|earlier| keys.add_earlier(&earlier.keys));
             self.0 = Some(Noted { keys, queue, gathering, since: now, until: now + CROWD_TIME });
         }

@@ -175,7 +175,10 @@ impl Group {
             members: clients.min(fitting),
             until: Instant::now() + took.min(committer.contention.patience()) / 2,
         };
-        table.crowd.renew(*number, keys, gathering);
+        let has_more_work: bool =
+            table.crowd.place().is_some_and(|(_, queue)| table.waiting(*number) > table.waiting(queue))
+                && !DataBug::BacklogLosesCrowd.is_planted();
+        table.crowd.renew(*number, keys, gathering, has_more_work);
     }
 
     /// If its queue has the crowd, waits for its clients and for the gate, and takes the members that arrive.
