@@ -132,7 +132,7 @@ pub(super) async fn backlog_has_one_slow_group(rng: &mut StdRng, traces: &Traces
         sleep_ms(450).await;
         cluster.apply(&[Fault::Resume(1)]);
         let mut halves: Vec<[u64; 2]> = Vec::new();
-        while !halves.last().is_some_and(|[locks, votes]| 100 * locks < LOCKS_PERCENT * votes) {
+        while halves.last().is_none_or(|[locks, votes]| 100 * locks >= LOCKS_PERCENT * votes) {
             demand(halves.len() < 8, || format!("the locks and votes of each half second are {halves:?}"))?;
             let before: TransactionCounts = counts_of(&cluster.world());
             sleep_ms(500).await;
