@@ -77,7 +77,7 @@ def collections(
             own, to_valkey, to_kvrocks = medians([a, a / b, a / c] for a, b, c in rates)
             run.row(f"{size:,}", words[0], f"{own:,.0f}/s", f"{to_valkey:.2f}", f"{to_kvrocks:,.2f}")
             ratios.append(to_valkey)
-        run.headlines.append((f"collections of {size:,} elements", f"{span(ratios)} times Valkey"))
+        run.headlines.append((f"collections of {size:,} elements", f"{span(ratios)} times Valkey, without pipelines"))
 
 
 def written_bytes(server: Servers) -> int:
