@@ -1,6 +1,6 @@
 # Image of a Caskade node, with caskctl and casktop. From the folder of the repository:
 #
-#   docker build --tag caskade:0.5.0 --file packaging/Dockerfile .
+#   docker build --tag caskade:0.6.0 --file packaging/Dockerfile .
 #
 # packaging/compose.yaml and packaging/kubernetes.yaml start clusters of it.
 FROM rust:1.95-bookworm AS build

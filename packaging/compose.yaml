@@ -8,7 +8,7 @@ name: caskade
 
 x-node: &node
   # The service `secret` builds it.
-  image: caskade:0.5.0
+  image: caskade:0.6.0
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 5m
@@ -31,7 +31,7 @@ x-environment: &environment
 services:
   # Makes the cluster's secret once, readable by its owner only, as caskd demands.
   secret:
-    image: caskade:0.5.0
+    image: caskade:0.6.0
     build:
       context: ..
       dockerfile: packaging/Dockerfile

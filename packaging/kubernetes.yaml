@@ -90,7 +90,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: caskade}
       containers:
         - name: caskd
-          image: caskade:0.5.0
+          image: caskade:0.6.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -62,7 +62,7 @@ fn magics(disk: &FaultyFileSystem, extension: &str) -> Vec<Vec<u8>> {
 
 #[test]
 fn store_of_each_release_opens_takes_writes_and_is_merged() {
-    let nodes = ["13ac6ed", "8164da6", "9eda546e", "4eb06182", "20c9f0b0", "22c73549"]
+    let nodes = ["13ac6ed", "8164da6", "9eda546e", "4eb06182", "20c9f0b0", "22c73549", "bef54fae"]
         .map(|it| [format!("{it}/node-0"), format!("{it}/node-1")]);
     for release in nodes.as_flattened() {
         let disk = disk_with(&format!("{release}/store"), STORE);

@@ -35,8 +35,9 @@ const THIRD: &str = "9eda546e";
 const FOURTH: &str = "4eb06182";
 const FIFTH: &str = "20c9f0b0";
 const SIXTH: &str = "22c73549";
+const SEVENTH: &str = "bef54fae";
 /// All releases, the oldest first.
-const RELEASES: [&str; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
+const RELEASES: [&str; 7] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH];
 const LAST: &str = RELEASES[RELEASES.len() - 1];
 /// Words with which the programs report a file that they cannot use.
 const UNREADABLE: [&str; 6] =
@@ -189,6 +190,11 @@ fn stored_cluster_of_20c9f0b0_comes_up_whole_with_its_databases_and_commits_its_
 #[test]
 fn stored_cluster_of_22c73549_comes_up_whole_with_its_databases_and_commits_its_open_votes() {
     stored_cluster_comes_up_whole(SIXTH);
+}
+
+#[test]
+fn stored_cluster_of_bef54fae_comes_up_whole_with_its_databases_and_commits_its_open_votes() {
+    stored_cluster_comes_up_whole(SEVENTH);
 }
 
 #[test]

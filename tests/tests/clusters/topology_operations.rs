@@ -10,7 +10,7 @@ const LIMIT: Duration = Duration::from_secs(150);
 const CONVERGE_MAX: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(20);
 /// The variable with which a node announces the version that only tests have.
-const NEWER_BUILD: (&str, &str) = ("CASKADE_TEST_PROTOCOL_MAX", "7");
+const NEWER_BUILD: (&str, &str) = ("CASKADE_TEST_PROTOCOL_MAX", "8");
 
 /// Writes records of about 1 KiB and returns them.
 async fn fill(cluster: &Cluster, count: usize) -> Result<Vec<(String, String)>> {

@@ -113,6 +113,12 @@ impl ClusterState {
         self.protocol_version >= 6
     }
 
+    /// Returns whether all members run release 0.6.0 or a later one.
+    #[doc(hidden)]
+    pub fn uses_protocol_7(&self) -> bool {
+        self.protocol_version >= 7
+    }
+
     /// Returns the names of the members that do not support version 2.
     pub fn names_without_protocol_2(&self) -> Vec<String> {
         let old = self.members.iter().filter(|(_, member)| member.announcement.protocol < 2);

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::collections::{self, each, expect};
 use super::remake::cut_preallocation;
 use super::{
-    FIFTH, LIMIT, SIXTH, STEP_MAX, at_stored_host, caskctl, check_keys, cluster_from, databases,
+    FIFTH, LIMIT, SEVENTH, SIXTH, STEP_MAX, at_stored_host, caskctl, check_keys, cluster_from, databases,
     ensure_whole, identity, keys, program_of, start_stored, stored, stored_settings, use_release,
 };
 use crate::backup_types::state::{ask, client_in};
@@ -103,6 +103,16 @@ fn stored_cluster_of_22c73549_serves_without_its_absent_node_and_takes_it_back()
 #[test]
 fn stored_cluster_of_22c73549_starts_together_with_its_outdated_node() {
     comes_up_whole(SIXTH, false);
+}
+
+#[test]
+fn stored_cluster_of_bef54fae_serves_without_its_absent_node_and_takes_it_back() {
+    comes_up_whole(SEVENTH, true);
+}
+
+#[test]
+fn stored_cluster_of_bef54fae_starts_together_with_its_outdated_node() {
+    comes_up_whole(SEVENTH, false);
 }
 
 fn comes_up_whole(release: &str, returns_later: bool) {

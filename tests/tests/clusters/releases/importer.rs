@@ -9,7 +9,9 @@ use caskade_tests::{Client, Node, Program, binary, with_own_nodes};
 
 use super::collections::{each, expect};
 use super::standby::{new_target, node_from};
-use super::{FIFTH, LIMIT, SIXTH, STEP_MAX, caskctl, copy_folder, ensure_all_read, program_of, stored};
+use super::{
+    FIFTH, LIMIT, SEVENTH, SIXTH, STEP_MAX, caskctl, copy_folder, ensure_all_read, program_of, stored,
+};
 use crate::backup_types::state::ask;
 use crate::imports::Redis;
 
@@ -55,6 +57,11 @@ fn stored_import_of_20c9f0b0_continues_and_finishes() {
 #[test]
 fn stored_import_of_22c73549_continues_and_finishes() {
     continues_and_finishes(SIXTH);
+}
+
+#[test]
+fn stored_import_of_bef54fae_continues_and_finishes() {
+    continues_and_finishes(SEVENTH);
 }
 
 fn continues_and_finishes(release: &str) {

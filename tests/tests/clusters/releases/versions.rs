@@ -7,13 +7,14 @@ use anyhow::{Context, Result, ensure};
 use caskade_tests::{Cluster, binary, run, tools, with_own_nodes};
 use serde_json::Value;
 
-use super::{FIFTH, FOURTH, LIMIT, SECOND, SIXTH, THIRD};
+use super::{FIFTH, FOURTH, LIMIT, SECOND, SEVENTH, SIXTH, THIRD};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Returns the version that a release reports.
 fn version_of(release: &str) -> &str {
     match release {
+        SEVENTH => "0.5.0",
         SIXTH => "0.4.0",
         FIFTH => "0.3.0",
         FOURTH => "0.2.0",
@@ -28,7 +29,8 @@ pub(super) fn protocol_of(release: &str) -> u16 {
         THIRD => 2,
         FOURTH => 3,
         FIFTH => 4,
-        _ => 5,
+        SIXTH => 5,
+        _ => 6,
     }
 }
 
