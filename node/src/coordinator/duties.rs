@@ -23,12 +23,17 @@ const LEAVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time for which a node is down before its replaced copies become outdated. It applies if the
 /// rebuild delay is longer, and an operator has asked for the rebuild.
 const OUTDATE_DELAY_MAX: Duration = Duration::from_secs(300);
+/// Time for which all members must run before their addresses decide about the placement. After a move of the
+/// whole cluster, some members still have their former addresses until they register.
+const ADDRESSES_SETTLE: Duration = Duration::from_secs(10);
 
 /// The members of one state, as this node has observed them.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     epoch: Epoch,
     members: BTreeMap<NodeId, Standing>,
+    /// Whether the copies of this state were checked for shared machines.
+    is_spread_checked: bool,
 }
 
 /// The status of a member, the epoch in which it began, and the monotonic time when this node learnt of it.
@@ -71,6 +76,7 @@ impl Coordinator {
                 self.choose_members().await;
             }
             self.retire_left().await;
+            self.spread_over_machines().await;
             self.raise_protocol().await;
         }
     }
@@ -138,6 +144,24 @@ impl Coordinator {
         }
     }
 
+    /// Proposes to move copies that share a machine apart, once for each state.
+    async fn spread_over_machines(&self) {
+        let state = self.topology.state();
+        let settle = ADDRESSES_SETTLE.max(2 * Duration::from_millis(state.lease_ms.into()));
+        if self.seen.lock().is_spread_checked
+            || self.staying(MemberStatus::Up, settle).len() < state.members.len()
+        {
+            return;
+        }
+        if let Some(change) = state.spreading_due()
+            && let Err(error) = self.control.propose_here(vec![change]).await
+        {
+            return tracing::debug!(%error, "could not move copies to different machines; this node retries");
+        }
+        let mut seen = self.seen.lock();
+        seen.is_spread_checked = seen.epoch == state.epoch;
+    }
+
     /// Retires members that left and have no copies any more. If one of them still votes,
     /// possibly this node, it first loses its vote. One that runs first ends its clients.
     async fn retire_left(&self) {
@@ -187,7 +211,8 @@ impl Coordinator {
                 known.unwrap_or(Standing { status: member.status, epoch: member.since, since_ms: now_ms }),
             )
         };
-        *seen = Seen { epoch: state.epoch, members: state.members.iter().map(note).collect() };
+        let members = state.members.iter().map(note).collect();
+        *seen = Seen { epoch: state.epoch, members, is_spread_checked: false };
     }
 
     /// Returns the members that this node has seen with this status, and without a restart, for `length`.

@@ -43,6 +43,10 @@ pub struct Status {
     pub partitions_with_stand_in: u32,
     /// Partitions with a stand-in to which the older records are being copied.
     pub partitions_being_rebuilt: u32,
+    /// Partitions that the ring puts on fewer machines than it could.
+    pub partitions_sharing_a_machine: u32,
+    /// The number for which `auto` stands in the setting `min_replicas_to_write`, now.
+    pub min_replicas_auto: usize,
     /// Background tasks of all nodes.
     pub tasks: Vec<Task>,
     /// Warnings for the operator: a cluster of one node, no secret, a node that is down.

@@ -285,7 +285,11 @@ fn unbalanced(of: &Examined) -> Vec<String> {
         let (copies, ideal) = (share.copies, share.copies_ideal);
         format!("node {} holds {copies} copies, where {ideal:.0} are its share", of.status.name_of(&share.id))
     };
-    too_many.map(cause).collect()
+    let crowded = sentence((of.status.partitions_sharing_a_machine > 0).then(|| {
+        let count = of.status.partitions_sharing_a_machine;
+        format!("{count} partitions have two copies on one machine, so its loss can lose keys")
+    }));
+    crowded.into_iter().chain(too_many.map(cause)).collect()
 }
 
 fn plan_paused(of: &Examined) -> Vec<String> {

@@ -212,8 +212,7 @@ impl ClusterState {
                 absence.follow_writes(entry);
             }
             if absence.is_urgent(entry) && entry.replicas.iter().any(Replica::is_waiting_stand_in) {
-                let replicas = &mut Arc::make_mut(&mut self.partitions[usize::from(partition)]).replicas;
-                replicas.iter_mut().filter_map(|it| it.stand_in.as_mut()).for_each(|it| it.rebuild = true);
+                self.fill_stand_ins(partition, |_| true);
             }
             absences.0.insert(partition, absence);
         }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::absence::{Absences, Former};
 use super::operations::Promotion;
-use super::ring::{self, Ring, RingMember};
+use super::ring::{self, Ring};
 use super::state::{
     Announcement, Change, ClusterState, Member, MemberStatus, PartitionState, Plan, PrimaryRef, Rejected,
     Replica, ReplicaRef, ReplicaRole, StoreCondition, Verdict,
@@ -62,6 +62,7 @@ impl ClusterState {
         self.release_replaced();
         self.release_former_primaries();
         self.name_stand_ins(epoch);
+        self.name_witnesses(epoch);
         let absences = self.follow_absences(former, epoch);
         self.finish_plan(&absences);
     }
@@ -436,16 +437,6 @@ impl ClusterState {
             self.plans.before = None;
             self.plans.paused = false;
         }
-    }
-
-    /// Returns the members as the ring needs them, in their order.
-    pub(super) fn ring_members(&self) -> Vec<RingMember> {
-        let member = |member: &Member| RingMember {
-            node: member.announcement.node,
-            weight: self.share_of(member),
-            zone: self.zone_of(member).to_owned(),
-        };
-        self.members.values().map(member).collect()
     }
 
     pub(super) fn partition_mut(&mut self, partition: Partition) -> Result<&mut PartitionState, Rejected> {

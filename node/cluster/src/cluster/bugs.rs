@@ -6,5 +6,11 @@ caskade_engine::planted_bugs! {
     pub enum ClusterBug {
         /// A copy outside the ring stays when its node ceases to be the primary without a hand-over.
         FormerPrimaryStays,
+        /// R30: by default, a primary without followers acknowledges writes.
+        OneDiskSuffices,
+        /// R30: a witness does not stand in, so two data nodes refuse writes while one is down.
+        WitnessStandsAside,
+        /// Without zones, the ring puts both copies of a partition on one machine.
+        CopiesShareMachine,
     }
 }

@@ -353,6 +353,11 @@ impl ClusterState {
             AdminOperation::SetWeight { node, weight } => self.set_weight(*node, *weight),
             AdminOperation::SetZone { node, zone } => self.set_zone(*node, zone),
             AdminOperation::SetReplicas { copies } => self.set_replicas(*copies),
+            AdminOperation::Rebalance
+                if self.placement.waiting.is_empty() && self.sharing_a_machine() > 0 =>
+            {
+                Ok("copies move to different machines".to_owned())
+            }
             AdminOperation::Rebalance => {
                 let waiting = std::mem::take(&mut self.placement.waiting);
                 Ok(format!("rebalance: {} given data", counted(waiting.len() as u32, "waiting node")))
@@ -408,7 +413,7 @@ impl ClusterState {
                  replace it"
             ));
         }
-        if ring.names(new) || self.replicas_on(new).next().is_some() {
+        if ring.names(new) || self.replicas_on(new).any(|(_, replica)| !self.is_on_witness(replica)) {
             return Err(format!(
                 "node {new_name} holds data already, and so cannot take exactly the places of another: \
                  start a new node with --weight 0, or with auto-rebalance off, and name that node"

@@ -26,6 +26,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use self::assign::{Problem, assign};
 pub(super) use self::exchange::BASE_BYTES;
+pub(super) use self::share::spread_over_zones;
 use self::share::{Bounds, Share, shares};
 use crate::id::{NodeId, Partition};
 

@@ -7,8 +7,8 @@
 //! and may become primary. It stays until all replicas that the ring names are in-sync, or until it is spare
 //! beside an outdated copy.
 //!
-//! Invariants: a stand-in is on a node that was up and of weight above 0 when it was named, and is the
-//! partition's only replica there. A partition without a live primary gets no stand-in. Deterministic.
+//! Invariants: a stand-in is on a node that was up when it was named, and is the partition's only replica
+//! there. A partition without a live primary gets no stand-in. A witness is the last choice (`witnesses.rs`).
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,6 @@ use caskade_engine::slots::all_partitions;
 /// A node that could hold one more copy.
 struct Candidate {
     node: NodeId,
-    zone: String,
     weight: u64,
     copies: u64,
 }
@@ -67,7 +66,7 @@ impl PartitionState {
 
     /// Returns the node whose copy the next stand-in replaces: preferably one that is away and has no
     /// stand-in yet.
-    fn lacking(&self, is_up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub(super) fn lacking(&self, is_up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let away = || {
             let away = self.replicas.iter().filter(|replica| replica.role == ReplicaRole::Away);
             away.filter(|replica| replica.stand_in.is_none()).map(|replica| replica.node)
@@ -94,7 +93,8 @@ impl ClusterState {
     /// Returns whether a stand-in for this node's copies waits for
     /// [`Change::Rebuild`].
     pub fn awaits_rebuild(&self, node: NodeId) -> bool {
-        self.partitions.iter().flat_map(|state| state.stand_ins()).any(|(_, stand_in)| waits(&stand_in, node))
+        let mut stand_ins = self.partitions.iter().flat_map(|state| state.stand_ins());
+        stand_ins.any(|(replica, stand_in)| waits(&stand_in, node) && !self.is_on_witness(replica))
     }
 
     /// Returns the members whose waiting stand-ins now replace a copy of this node. With three copies, a node
@@ -110,7 +110,8 @@ impl ClusterState {
         let mut lending = BTreeSet::new();
         for (_, entry) in self.partitions().filter(lacks) {
             let is_back = |of: &NodeId| entry.replica(*of).is_none() || entry.is_in_sync(*of);
-            let waiting = entry.stand_ins().filter(|(replica, _)| replica.is_waiting_stand_in());
+            let waiting =
+                entry.stand_ins().filter(|(it, _)| it.is_waiting_stand_in() && !self.is_on_witness(it));
             lending.extend(waiting.map(|(_, stand_in)| stand_in.of).filter(is_back));
         }
         lending.retain(|of| self.member(*of).is_some());
@@ -142,14 +143,22 @@ impl ClusterState {
         if registered != incarnation {
             return Err(format!("node {name} has incarnation {registered}, not {incarnation}"));
         }
-        let mut waited = false;
-        for replica in self.partitions.iter_mut().map(Arc::make_mut).flat_map(|state| &mut state.replicas) {
-            if let Some(stand_in) = replica.stand_in.as_mut().filter(|stand_in| waits(stand_in, node)) {
-                stand_in.rebuild = true;
-                waited = true;
-            }
+        if !self.awaits_rebuild(node) {
+            return Err(format!("no stand-in for a copy of node {name} waits to be filled"));
         }
-        if waited { Ok(()) } else { Err(format!("no stand-in for a copy of node {name} waits to be filled")) }
+        all_partitions().for_each(|partition| self.fill_stand_ins(partition, |stand_in| stand_in.of == node));
+        Ok(())
+    }
+
+    /// Makes these stand-ins of a partition receive the older records, except those on witnesses.
+    pub(super) fn fill_stand_ins(&mut self, partition: Partition, is_due: impl Fn(&StandIn) -> bool) {
+        let stand_ins = self.partition(partition).into_iter().flat_map(PartitionState::stand_ins);
+        let due = stand_ins.filter(|(replica, it)| !it.rebuild && is_due(it) && !self.is_on_witness(replica));
+        for node in Vec::from_iter(due.map(|(replica, _)| replica.node)) {
+            let replicas = &mut Arc::make_mut(&mut self.partitions[usize::from(partition)]).replicas;
+            let on_node = replicas.iter_mut().filter(|replica| replica.node == node);
+            on_node.filter_map(|replica| replica.stand_in.as_mut()).for_each(|it| it.rebuild = true);
+        }
     }
 
     /// Names a stand-in for every partition in which fewer copies receive writes than could.
@@ -162,19 +171,21 @@ impl ClusterState {
             // Shortcut, because this runs for every entry of the log: while all members are up, the roles
             // suffice.
             let has_all = |state: &PartitionState| {
-                state.replicas.iter().filter(|replica| replica.role != ReplicaRole::Away).count() >= wanted
+                let counts = |it: &&Replica| it.role != ReplicaRole::Away && !self.is_on_witness(it);
+                state.replicas.iter().filter(counts).count() >= wanted
             };
             let suffices = all_up && self.partition(*partition).is_some_and(has_all);
-            !suffices && self.is_live_primary(*partition) && self.receiving(*partition).count() < wanted
+            !suffices && self.is_live_primary(*partition) && self.on_data_nodes(*partition).count() < wanted
         };
         let lacking: Vec<Partition> = all_partitions().filter(lacks).collect();
         if lacking.is_empty() {
             return;
         }
+        let domains = self.failure_domains();
         let mut candidates = self.candidates();
         for partition in lacking {
-            while self.receiving(partition).count() < wanted
-                && let Some((at, of)) = self.choose(partition, &candidates)
+            while self.on_data_nodes(partition).count() < wanted
+                && let Some((at, of)) = self.choose(partition, &candidates, &domains)
             {
                 candidates[at].copies += 1;
                 let stand_in = Some(StandIn { of, rebuild: false });
@@ -187,9 +198,14 @@ impl ClusterState {
     }
 
     /// Returns the replicas that receive new writes.
-    fn receiving(&self, partition: Partition) -> impl Iterator<Item = &Replica> {
+    pub(super) fn receiving(&self, partition: Partition) -> impl Iterator<Item = &Replica> {
         let replicas = self.partition(partition).into_iter().flat_map(|state| &state.replicas);
         replicas.filter(|replica| replica.role != ReplicaRole::Away && self.is_up(replica.node))
+    }
+
+    /// Returns those of them that have the older records too, or can get them.
+    fn on_data_nodes(&self, partition: Partition) -> impl Iterator<Item = &Replica> {
+        self.receiving(partition).filter(|replica| !self.is_on_witness(replica))
     }
 
     /// Returns the nodes that can hold copies, in the order of their ids.
@@ -201,7 +217,6 @@ impl ClusterState {
         let takes = |member: &&Member| self.share_of(member) > 0 && self.is_up(member.announcement.node);
         let candidate = |member: &Member| Candidate {
             node: member.announcement.node,
-            zone: self.zone_of(member).to_owned(),
             weight: self.share_of(member).into(),
             copies: copies.get(&member.announcement.node).copied().unwrap_or(0),
         };
@@ -214,15 +229,19 @@ impl ClusterState {
     }
 
     /// Returns the candidate that should hold a copy of the partition, and the node for which it stands in.
-    /// Prefers zones without a copy, then the candidate with the least to hold.
-    fn choose(&self, partition: Partition, candidates: &[Candidate]) -> Option<(usize, NodeId)> {
+    /// Prefers zones or machines without a copy, then the candidate with the least to hold.
+    fn choose(
+        &self,
+        partition: Partition,
+        candidates: &[Candidate],
+        domains: &BTreeMap<NodeId, String>,
+    ) -> Option<(usize, NodeId)> {
         let state = self.partition(partition)?;
         let of = state.lacking(|node| self.is_up(node) || !self.uses_protocol_5())?;
-        let zone = |node: NodeId| self.member(node).map_or("", |member| self.zone_of(member));
-        let taken: Vec<&str> = self.receiving(partition).map(|replica| zone(replica.node)).collect();
+        let zone = |node: NodeId| domains.get(&node).map_or("", String::as_str);
+        let taken: Vec<&str> = self.on_data_nodes(partition).map(|replica| zone(replica.node)).collect();
         // A node without a zone is a zone of its own.
-        let shares_zone =
-            |candidate: &Candidate| !candidate.zone.is_empty() && taken.contains(&candidate.zone.as_str());
+        let shares_zone = |it: &Candidate| !zone(it.node).is_empty() && taken.contains(&zone(it.node));
         let free = (0..).zip(candidates).filter(|(_, candidate)| state.replica(candidate.node).is_none());
         let best =
             free.min_by(|(_, a), (_, b)| shares_zone(a).cmp(&shares_zone(b)).then_with(|| a.compare(b)));

@@ -29,6 +29,8 @@ pub fn status(state: &ClusterState) -> api::Status {
         partitions_unavailable: state.unavailable(),
         partitions_with_stand_in: state.with_stand_in(),
         partitions_being_rebuilt: state.being_rebuilt(),
+        partitions_sharing_a_machine: state.sharing_a_machine(),
+        min_replicas_auto: state.most_followers_by_default(),
         warnings: warnings(state),
         ..api::Status::default()
     }
@@ -157,7 +159,8 @@ fn warnings(state: &ClusterState) -> Vec<String> {
     let mut warnings: Vec<String> = [
         unavailable(state),
         one_copy_left(state),
-        stood_in_for(state),
+        stood_in_for(state, false),
+        stood_in_for(state, true),
         one_copy_so_far(state),
         down(state),
         drained(state),
@@ -224,24 +227,33 @@ fn one_copy_left(state: &ClusterState) -> Option<String> {
     })
 }
 
-/// Warns of partitions whose older records have one copy, while new writes have more.
-fn stood_in_for(state: &ClusterState) -> Option<String> {
+/// Warns of partitions whose older records have one copy, while new writes have more. `by_witness`
+/// selects those whose only stand-in is a witness.
+fn stood_in_for(state: &ClusterState, by_witness: bool) -> Option<String> {
     let mut waited_for = BTreeSet::new();
     let mut count = 0;
     for (partition, placed) in state.partitions() {
-        if has_one_copy(state, partition) && !is_copied(state, partition) && is_stood_in_for(placed) {
+        if has_one_copy(state, partition)
+            && !is_copied(state, partition)
+            && is_stood_in_for(placed)
+            && placed.stand_ins().all(|(replica, _)| state.is_on_witness(replica)) == by_witness
+        {
             count += 1;
             waited_for.extend(placed.stand_ins().map(|(_, stand_in)| stand_in.of));
         }
     }
     (count > 0).then(|| {
+        let second: String = match by_witness {
+            true => "a witness, until its disk is full".to_owned(),
+            false => format!(
+                "a stand-in. It gets the older ones after their node is down for {} s, or at once by {}",
+                state.rebuild_delay_ms / 1000,
+                command_for_each(state, "rebuild", &waited_for),
+            ),
+        };
         format!(
-            "{} with one copy of the older records; new writes also have a copy on a stand-in. It gets the \
-             older ones after their node is down for {} s, or at once by \
-             {}: each waits for {}",
+            "{} with one copy of the older records; new writes also have a copy on {second}: each waits for {}",
             counted(count, "partition"),
-            state.rebuild_delay_ms / 1000,
-            command_for_each(state, "rebuild", &waited_for),
             named(state, &waited_for),
         )
     })
@@ -329,7 +341,14 @@ fn placement(state: &ClusterState) -> Vec<String> {
                 .to_owned(),
         ];
     }
-    state.ring.violations(&members, state.replication_factor).reasons
+    match state.sharing_a_machine() {
+        0 => state.ring.violations(&members, state.replication_factor).reasons,
+        count => vec![format!(
+            "{} with two copies on one machine, so its loss can lose keys; `caskctl plan rebalance --commit` \
+             moves them apart",
+            counted(count, "partition")
+        )],
+    }
 }
 
 #[cfg(test)]

@@ -17,13 +17,14 @@ pub const fn voters_wanted(members: usize) -> usize {
 }
 
 /// Returns the members that may vote: all except those that leave, unless no other member exists. Their zones
-/// are those in use.
+/// are those in use, or else their machines.
 pub fn may_vote(state: &ClusterState) -> BTreeMap<NodeId, Member> {
     let leaving = &state.placement.leaving;
     let staying = state.members.iter().filter(|(node, _)| !leaving.contains(node));
+    let domains = state.failure_domains();
     let with_zone = |(node, member): (&NodeId, &Member)| {
         let mut member = member.clone();
-        member.announcement.zone = state.zone_of(&member).to_owned();
+        member.announcement.zone = domains.get(node).cloned().unwrap_or_default();
         (*node, member)
     };
     let staying: BTreeMap<NodeId, Member> = staying.map(with_zone).collect();

@@ -1,6 +1,8 @@
 //! Size of each member's part of the ring: in proportion to its weight, but at most one copy of each
 //! partition.
 
+use std::collections::BTreeMap;
+
 use super::RingMember;
 use caskade_engine::slots::all_partitions;
 
@@ -56,4 +58,34 @@ pub(super) fn shares(members: &[&RingMember], copies: usize) -> Vec<Share> {
         }
     }
     shares
+}
+
+/// Changes the weights so that each partition can be in as many zones as possible. The members of one zone
+/// keep their proportions.
+pub(in crate::cluster) fn spread_over_zones(members: &mut [RingMember], replication_factor: u8) {
+    /// Weight of one copy. The rounding of a weight then changes no share by a whole copy.
+    const COPY_WEIGHT: u128 = 1000;
+    let holders = || members.iter().filter(|member| member.weight > 0);
+    let copies: usize = holders().count().min(replication_factor.into());
+    let mut zones: BTreeMap<String, RingMember> = BTreeMap::new();
+    for member in holders() {
+        let zone = zones.entry(member.zone.clone()).or_insert(RingMember { weight: 0, ..member.clone() });
+        zone.weight = zone.weight.saturating_add(member.weight);
+    }
+    let zones: Vec<&RingMember> = zones.values().collect();
+    let total: u64 = zones.iter().map(|zone| u64::from(zone.weight)).sum();
+    // With more copies than zones, each zone has one copy of each partition, and its share of the rest.
+    let with_rest = |zone: &&RingMember| Share {
+        copies: all_partitions().len() as u64
+            * (total + (copies - zones.len()) as u64 * u64::from(zone.weight)),
+        of: total,
+    };
+    let of_zones: Vec<Share> =
+        if copies > zones.len() { zones.iter().map(with_rest).collect() } else { shares(&zones, copies) };
+    for (zone, share) in zones.into_iter().zip(of_zones) {
+        for member in members.iter_mut().filter(|member| member.weight > 0 && member.zone == zone.zone) {
+            let part: u128 = COPY_WEIGHT * u128::from(share.copies) * u128::from(member.weight);
+            member.weight = (part / (u128::from(share.of) * u128::from(zone.weight))).max(1) as u32;
+        }
+    }
 }

@@ -153,7 +153,7 @@ fn two_nodes_have_no_stand_in_until_a_third_joins() {
 }
 
 #[test]
-fn witness_stands_in_for_nobody() {
+fn witness_stands_in_for_nobody_before_protocol_7() {
     let witness = Announcement { weight: 0, ..announcement(3, 1) };
     let state = without(&after(&cluster_of(2), [Change::Register(witness)]), 2);
     assert_eq!((state.with_stand_in(), state.unavailable()), (0, 0));

@@ -1,0 +1,110 @@
+//! Keeps the copies of a partition on different machines where zones do not, from peer protocol 7 on.
+//!
+//! A *machine* is known by the hosts of the peer addresses that its nodes announce. It counts as the zone of
+//! these nodes, unless their own zones divide the cluster. Invariant: a cluster on one machine, or with one
+//! node on each, is placed by its zones and weights alone. Deterministic.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::bugs::ClusterBug;
+use super::operations::AdminOperation;
+use super::ring::{RingMember, spread_over_zones};
+use super::state::{Announcement, Change, ClusterState, Member};
+use crate::id::{NodeId, Partition};
+
+/// The machine of each member, named by its hosts. Empty if machines do not matter for the placement.
+pub(super) type Machines = BTreeMap<NodeId, String>;
+
+fn hosts(announcement: &Announcement) -> BTreeSet<&str> {
+    announcement.peer_addrs.iter().filter_map(|addr| addr.split('/').nth(2)).collect()
+}
+
+impl ClusterState {
+    /// Returns the machines, if the data nodes run on several ones and two members share one.
+    pub(super) fn machines(&self) -> Machines {
+        if !self.uses_protocol_7() || ClusterBug::CopiesShareMachine.is_planted() {
+            return Machines::new();
+        }
+        let known: BTreeSet<BTreeSet<&str>> =
+            self.members.values().map(|it| hosts(&it.announcement)).filter(|it| !it.is_empty()).collect();
+        let machine_of = |(node, member): (&NodeId, &Member)| {
+            let own: BTreeSet<&str> = hosts(&member.announcement);
+            // A node on all addresses also announces those of bridges, which other machines have too, and
+            // which change between two starts.
+            let part = || known.iter().filter(|it| it.is_subset(&own)).min_by_key(|it| it.len());
+            let smallest: &BTreeSet<&str> = if own.len() > 1 { part().unwrap_or(&own) } else { &own };
+            let name: String = Vec::from_iter(smallest.iter().copied()).join(",");
+            (*node, if name.is_empty() { node.short() } else { name })
+        };
+        let machines: Machines = self.members.iter().map(machine_of).collect();
+        let of_data: BTreeSet<&String> =
+            machines.iter().filter(|(node, _)| self.holds_data(**node)).map(|(_, it)| it).collect();
+        let is_shared: bool = BTreeSet::from_iter(machines.values()).len() < machines.len();
+        if of_data.len() > 1 && is_shared { machines } else { Machines::new() }
+    }
+
+    fn holds_data(&self, node: NodeId) -> bool {
+        self.member(node).is_some_and(|member| self.share_of(member) > 0)
+    }
+
+    /// Returns whether the data nodes are in several zones.
+    fn has_zones(&self) -> bool {
+        let holders = self.members.values().filter(|member| self.share_of(member) > 0);
+        holders.map(|member| self.zone_of(member)).collect::<BTreeSet<&str>>().len() > 1
+    }
+
+    /// Returns for each member the zone or the machine with which it fails. Empty: it fails alone.
+    pub(crate) fn failure_domains(&self) -> BTreeMap<NodeId, String> {
+        let mut machines: Machines = self.machines();
+        let has_zones: bool = self.has_zones();
+        let domain = |(node, member): (&NodeId, &Member)| {
+            let zone: &str = self.zone_of(member);
+            let machine: Option<String> = machines.remove(node).filter(|_| zone.is_empty() || !has_zones);
+            (*node, machine.unwrap_or_else(|| zone.to_owned()))
+        };
+        self.members.iter().map(domain).collect()
+    }
+
+    /// Returns the members as the ring needs them, in their order.
+    pub(super) fn ring_members(&self) -> Vec<RingMember> {
+        let member = |(member, (node, zone)): (&Member, (NodeId, String))| RingMember {
+            node,
+            weight: self.share_of(member),
+            zone,
+        };
+        let mut members: Vec<RingMember> =
+            self.members.values().zip(self.failure_domains()).map(member).collect();
+        // An operator who names zones also chooses their weights. Nobody has chosen those of machines.
+        if !self.has_zones() && !self.machines().is_empty() {
+            spread_over_zones(&mut members, self.replication_factor);
+        }
+        members
+    }
+
+    /// Returns the number of partitions that the ring puts on fewer machines than it could.
+    pub(super) fn sharing_a_machine(&self) -> u32 {
+        let mut machines: Machines = self.machines();
+        machines.retain(|node, _| self.holds_data(*node));
+        if machines.is_empty() || self.has_zones() {
+            return 0;
+        }
+        let count: usize = BTreeSet::from_iter(machines.values()).len();
+        let is_crowded = |(_, row): &(Partition, &[NodeId])| {
+            let used: BTreeSet<Option<&String>> = row.iter().map(|node| machines.get(node)).collect();
+            used.len() < row.len().min(count)
+        };
+        self.ring.iter().filter(is_crowded).count() as u32
+    }
+
+    /// Returns the change that moves copies apart after an upgrade, a replacement or a change of addresses.
+    /// `None` if no copies share a machine, if a plan runs, or if an operator starts each rebalance.
+    #[doc(hidden)]
+    pub fn spreading_due(&self) -> Option<Change> {
+        let is_idle: bool = self.plans.running.is_none() && self.placement.waiting.is_empty();
+        (is_idle && !self.manual_rebalance && self.sharing_a_machine() > 0)
+            .then(|| Change::Operate { operations: vec![AdminOperation::Rebalance], basis: None })
+    }
+}
+
+#[cfg(test)]
+mod tests;
