@@ -25,6 +25,10 @@ pub const REGAIN_RECORDS: &str =
     "start the nodes that have other copies, or accept the loss with `caskctl partition give-up all`";
 /// The remedy for a disk that is low on space.
 pub const FREE_SPACE: &str = "delete keys, enlarge the file system, or add a node";
+/// The remedy for writes that have too few copies.
+#[doc(hidden)]
+pub const MORE_COPIES: &str = "start the nodes that are down, add a witness (weight = 0), or accept one copy \
+                               with min_replicas_to_write = 0";
 /// The remedy for a wall clock that differs from cluster time.
 pub const SET_CLOCK: &str =
     "correct the clock (NTP); expiry does not depend on it, but logs and certificates do";

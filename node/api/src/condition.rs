@@ -89,6 +89,22 @@ impl Status {
         self.state == "no-lease"
     }
 
+    /// Returns the number of followers that a value of `min_replicas_to_write` demands.
+    #[doc(hidden)]
+    pub fn followers_min(&self, value: &str) -> usize {
+        value.parse().unwrap_or(self.min_replicas_auto)
+    }
+
+    /// Returns the number of followers that a write can have on these members.
+    #[doc(hidden)]
+    pub fn followers_among<'a>(&self, members: impl Iterator<Item = &'a MemberStatus>) -> usize {
+        let (with_data, witnesses): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
+            members.partition(|it| it.weight > 0);
+        // A witness only gives a write the follower that it needs by default.
+        let on_witness: usize = witnesses.len().min(self.min_replicas_auto);
+        with_data.len().min(self.replication_factor.into()).saturating_sub(1).max(on_witness)
+    }
+
     /// Returns whether a report of this age, in milliseconds, no longer describes its node.
     pub fn is_old(&self, report_age_ms: u64) -> bool {
         let least_ms = if self.lacks_lease() { UNLEASED_REPORT_AGE_MS_MAX } else { REPORT_AGE_MS_MAX };

@@ -68,7 +68,7 @@ impl Member {
                 ..self.plane.pressure()
             },
             memory_uses: Some(self.plane.memory().uses()),
-            followers_min: Some(self.plane.redundancy().followers_min()),
+            followers_min: Some(self.plane.redundancy().followers_min_in(&self.plane.state())),
             ..NodeRow::default()
         }
     }

@@ -327,7 +327,8 @@ fn answer(
         ". At risk: writes that the lost nodes acknowledged after this node last heard from them. They are \
          missing from now on. If such a node returns, it is no longer a voter or primary: it gives up its \
          topology log. Records that only it has are written again, except for keys that were written here \
-         since: those are reported as conflicts. Be sure that the lost nodes do not serve clients at this \
+         since: those are reported as conflicts. Until a second node has a copy again, writes \
+         have only one. Be sure that the lost nodes do not serve clients at this \
          moment: writes that they still acknowledge are at risk, too",
     );
     TakeoverAnswer {

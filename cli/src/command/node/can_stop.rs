@@ -1,6 +1,7 @@
 //! `node can-stop`: whether the other nodes serve all keys without a given one.
 
 use anyhow::Context as _;
+use caskade_api::advice::MORE_COPIES;
 use caskade_api::{MemberStatus, NodeCondition, Nodes, PartitionView, RingView, Status};
 use redis::cmd;
 use serde_json::json;
@@ -22,7 +23,7 @@ pub(super) async fn run(addr: &Addr, node: &str, out: &mut Output) -> anyhow::Re
     let mut answers = config::ask_all(addr, "min_replicas_to_write").await?;
     answers.retain(|it| it.member.id != member.id);
     let settings = answers.iter().filter_map(|it| it.answer.as_ref().ok()).flatten();
-    let mut followers_min = settings.filter_map(|(_, it)| it.value.parse().ok()).max().unwrap_or(0);
+    let mut followers_min = settings.map(|(_, it)| status.followers_min(&it.value)).max().unwrap_or(0);
     // While TLS or the password changes, only the peer port of a node is in reach. Its report has the value.
     answers.retain(|it| {
         let is_out_of_reach = it.answer.as_ref().is_err_and(|why| !why.contains("NOPERM"));
@@ -74,11 +75,13 @@ fn obstacle(
             status.voters.len()
         ));
     }
-    let data_nodes = status.members.iter().filter(stays).filter(|other| other.weight > 0).count();
-    if member.weight > 0 && (1..=followers_min).contains(&data_nodes) {
+    let remaining = || status.members.iter().filter(stays);
+    if member.weight > 0
+        && remaining().any(|other| other.weight > 0)
+        && status.followers_among(remaining()) < followers_min
+    {
         return Some(format!(
-            "writes would fail, because min_replicas_to_write is {followers_min}; add a data node, or lower \
-             the setting"
+            "writes would fail, because min_replicas_to_write is {followers_min}; {MORE_COPIES}"
         ));
     }
     let needs_it = |partition: &&PartitionView| {

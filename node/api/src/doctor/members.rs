@@ -70,16 +70,23 @@ fn remedy_without_copying(of: &Examined) -> Option<String> {
     let status = &of.status;
     let copies = |task: &Task| ["migration", "return", "rebuild"].contains(&task.kind.as_str());
     let down = status.members.iter().find(|member| member.state == "down");
+    // A witness gets no older records.
+    let can_rebuild =
+        status.members.iter().filter(|member| member.state == "up" && member.weight > 0).count() > 1;
     Some(match (down, &status.plan) {
         _ if status.lacks_lease() => "start the voters that are down".to_owned(),
         (None, Some(plan)) if plan.paused => "continue the plan with `caskctl plan resume`".to_owned(),
         _ if status.tasks.iter().any(copies) => return None,
-        (Some(node), _) if status.partitions_with_stand_in > status.partitions_being_rebuilt => format!(
-            "start or replace node {}\nuntil then, `caskctl node rebuild {}` makes its copies on the other \
+        (Some(node), _)
+            if status.partitions_with_stand_in > status.partitions_being_rebuilt && can_rebuild =>
+        {
+            format!(
+                "start or replace node {}\nuntil then, `caskctl node rebuild {}` makes its copies on the other \
              nodes; that begins by itself after rebuild_delay_ms",
-            node.label(),
-            advice::argument(node)
-        ),
+                node.label(),
+                advice::argument(node)
+            )
+        }
         // The reports of the tasks arrive after the commit that starts them.
         (Some(_), _) if status.partitions_being_rebuilt > 0 => return None,
         (Some(node), _) => format!("start or replace node {}", node.label()),
@@ -105,7 +112,9 @@ pub(super) fn one_voter(of: &Examined) -> Vec<Advised> {
         return Vec::new();
     }
     vec![Advised {
-        cause: "of two nodes only one votes: if it fails, the other one does not serve".to_owned(),
+        cause: "of two nodes only one votes: if it fails, the other one does not serve; if the other one \
+                fails, writes have no second disk"
+            .to_owned(),
         remedy: format!(
             "add a third node, so that the cluster survives the loss of any one; a witness without data is \
              enough\n{}",
@@ -131,17 +140,16 @@ pub(super) fn unguarded_founding(of: &Examined) -> Vec<Advised> {
 }
 
 pub(super) fn writes_refused(of: &Examined) -> Vec<Advised> {
-    let demanded = of.setting("min_replicas_to_write").filter_map(|(_, count)| count.parse::<usize>().ok());
-    let running = of.status.members.iter().filter(|member| member.state == "up" && member.weight > 0).count();
-    let followers = running.min(of.status.replication_factor.into()).saturating_sub(1);
+    let demanded = of.setting("min_replicas_to_write").map(|(_, value)| of.status.followers_min(value));
+    let followers = of.status.followers_among(of.status.members.iter().filter(|member| member.state == "up"));
     let Some(demanded) = demanded.max().filter(|demanded| *demanded > followers) else { return Vec::new() };
     let cause = format!(
         "writes fail with NOREPLICAS: min_replicas_to_write is {demanded}, but the cluster can meet only \
          {followers}"
     );
     let remedy = format!(
-        "start the data nodes that are down, and keep the setting below the number of copies\nor accept \
-         fewer copies: `caskctl config set min_replicas_to_write {followers} --all`"
+        "start the data nodes that are down, and keep the setting below the number of copies\nor add a \
+         witness (weight = 0)\nor accept fewer copies: `caskctl config set min_replicas_to_write {followers} --all`"
     );
     vec![Advised { cause, remedy }]
 }

@@ -142,6 +142,29 @@ impl<T: TryFrom<u64> + Copy + TryInto<i64>> Kind<T> for Int {
     }
 }
 
+/// A whole number, or `auto`, which is `None`.
+pub(super) struct IntOrAuto(pub(super) Int);
+
+impl Describe for IntOrAuto {
+    fn value_name(&self) -> &'static str {
+        self.0.value_name()
+    }
+
+    fn allowed(&self) -> String {
+        format!("auto or {}", self.0.allowed())
+    }
+}
+
+impl Kind<Option<u32>> for IntOrAuto {
+    fn read(&self, text: &str) -> Option<Option<u32>> {
+        if word(text) == "auto" { Some(None) } else { self.0.read(text).map(Some) }
+    }
+
+    fn show(&self, value: &Option<u32>) -> Option<Value> {
+        Some(value.map_or_else(|| Value::String("auto".to_owned()), |number| Value::Integer(number.into())))
+    }
+}
+
 /// A number of bytes, with K, M or G for powers of 1024: its bounds and its unit.
 pub(super) struct Size(pub(super) RangeInclusive<u64>, pub(super) &'static str);
 

@@ -11,8 +11,8 @@ use caskade_engine::options::{Index, MergeWindow};
 use super::given::Given;
 use super::kind::{
     ByItself, Certificates, ClientCertificates, DatabaseNumbers, Describe, Durability, Elsewhere, Events,
-    Filter, Folder, Format, FreeSpace, Hidden, Int, Keys, Kind, LogFormat, Name, OptionalFile, PairTakeover,
-    Password, Peers, Redirect, STANDALONE, Shape, Size, Switch, Window,
+    Filter, Folder, Format, FreeSpace, Hidden, Int, IntOrAuto, Keys, Kind, LogFormat, Name, OptionalFile,
+    PairTakeover, Password, Peers, Redirect, STANDALONE, Shape, Size, Switch, Window,
 };
 use super::listen::{Listen, OptionalListen, loopback};
 use super::reached::{Reachable, ReachedAt};
@@ -268,10 +268,12 @@ settings! {
     /// Name of this node on screens, in events and in logs. Not set: made of its host and the port of listen.
     name: String, Name, String::new();
     /// Failure zone of this node (rack, room, region). The cluster keeps the copies of a key in different
-    /// zones where that is possible. Not set: a node that returns keeps the zone that it has in the cluster.
+    /// zones where that is possible, and without zones on different machines. Not set: a node that returns
+    /// keeps the zone that it has in the cluster.
     zone: String, Name, String::new();
-    /// Share of the data relative to the other nodes. 0: the node is a witness, which votes and holds no
-    /// data. Not set: a node that returns keeps the weight that it has in the cluster.
+    /// Share of the data relative to the other nodes. 0: the node is a witness, which votes and stores
+    /// only the writes that lack a second machine while a data node is down. Not set: a node that returns
+    /// keeps the weight that it has in the cluster.
     weight: u32, Int(0..=10_000, "a share"), 100;
     /// always: acknowledge after fdatasync. interval:MS, never: acknowledge earlier. A power failure of all
     /// copies at once then loses the last acknowledged writes. So does a power failure of the last complete
@@ -336,8 +338,9 @@ settings! {
     /// connections that did not send READONLY. These reads may be stale.
     pair_stale_reads: bool, Switch, false;
     /// Number of nodes besides the primary that must take a write; with fewer, writes fail with NOREPLICAS.
-    /// 0: a write has one copy while no second node can take it. The cluster's value is a lower bound.
-    min_replicas_to_write: u32, Int(0..=4, "nodes"), 0, Live;
+    /// auto: 1 once the cluster has two data nodes and keeps two copies, else 0. With 0, a write has one copy
+    /// while no second node can take it. A number that the cluster shares is a lower bound.
+    min_replicas_to_write: Option<u32>, IntOrAuto(Int(0..=4, "nodes")), None, Live;
     /// Rate limit of all background work of this node together, for reading and sending: merges, copies of
     /// partitions, repair, verification of data files. Each has its own limit within this one. 0: no limit.
     background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;

@@ -19,6 +19,7 @@ use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::cold_bookkeeping::keys_to_load;
 use super::metering::{Metering, keep_seen};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
+use crate::data::maintenance::away_nodes;
 use crate::id::{Partition, Term};
 use crate::kv::collection::InnerPages;
 use crate::kv::{
@@ -245,8 +246,14 @@ impl Surroundings for Here<'_> {
         self.shared.time.shown_us(cluster_ms)
     }
 
-    fn followers_min(&self) -> usize {
+    fn followers_min(&self) -> Option<usize> {
         self.shared.redundancy.followers_min()
+    }
+
+    fn expects_follower(&self) -> bool {
+        let state = self.shared.state();
+        let mut away = state.partition(self.partition).into_iter().flat_map(away_nodes);
+        away.any(|node| state.is_up(node) && !self.shared.probations.lock().keeps_out(node))
     }
 
     fn stage_ms(&self) -> u64 {

@@ -82,6 +82,7 @@ impl Maintenance {
         let followers_min = self.shared.redundancy.followers_min();
         let (mut lagging, mut timed_out) = (BTreeSet::new(), BTreeSet::new());
         let mut needed = BTreeSet::new();
+        let full_witnesses = self.shared.full_witnesses(&state);
         for partition in all_partitions() {
             let stuck = self.cells.with_role(partition, |role| {
                 let Role::Primary(primary) = role else { return None };
@@ -97,6 +98,13 @@ impl Maintenance {
                 // A recovery may need records that only the slow node has (R5).
                 if primary.phase() == Phase::Serving {
                     slow_nodes.iter().for_each(|node| primary.suspend(*node));
+                    // Its disk must not refuse the writes that have enough copies without it.
+                    let spared = full_witnesses.iter().find(|node| primary.follower(**node).is_some());
+                    if let Some(node) = spared
+                        .filter(|_| primary.can_spare_follower() && !DataBug::FullWitnessStays.is_planted())
+                    {
+                        primary.suspend(*node);
+                    }
                 }
                 // Without a successor, a hand-over gives this node a new term, with fresh sequences.
                 if primary.last() >= renewed_at && may_renew_term(&state, partition, primary) {
@@ -166,7 +174,7 @@ impl Maintenance {
 }
 
 /// Returns the nodes whose copies of a partition are away.
-fn away_nodes(entry: &PartitionState) -> impl Iterator<Item = NodeId> {
+pub(super) fn away_nodes(entry: &PartitionState) -> impl Iterator<Item = NodeId> {
     entry.replicas.iter().filter(|it| it.role == ReplicaRole::Away).map(|it| it.node)
 }
 

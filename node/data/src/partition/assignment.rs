@@ -34,6 +34,8 @@ pub(crate) enum Assignment {
         /// Whether it must commit the start of its term before it serves.
         awaits_start: bool,
         alone: Alone,
+        /// The number for which `auto` stands in `min_replicas_to_write`.
+        followers_by_default: usize,
     },
 }
 
@@ -83,6 +85,7 @@ impl Assignment {
                 tails: tails(state, node, partition),
                 awaits_start: absence.is_some_and(|absence| absence.awaits_start(entry)),
                 alone: Alone::of(state, entry, absence),
+                followers_by_default: state.followers_by_default(partition),
             },
             _ if replica.role == ReplicaRole::Away => Self::Away,
             Some(primary) => Self::Replica { term: entry.term, primary, assigned: replica.assigned },

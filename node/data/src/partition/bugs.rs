@@ -68,6 +68,10 @@ caskade_engine::planted_bugs! {
         RecoveryAwaitsSlowFollower,
         /// R8: a replica stays out for a grown pause, although all writes are refused without it.
         PauseKeepsNeededCopyOut,
+        /// R30: a follower with a full disk stays out, so no key can be deleted.
+        FullFollowerStaysOut,
+        /// A witness with a full disk refuses writes that need no follower.
+        FullWitnessStays,
         /// R14: a new primary settles its in-sync copies one by one.
         SettlesCopiesApart,
         /// R24: the first node that adopts a lowered limit evicts the excess of all.

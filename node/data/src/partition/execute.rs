@@ -261,21 +261,22 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         node: &N,
         now: &Conditions,
         action: &Action,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Stopped<N::Damage>> {
         if self.pending_len() >= now.pending_max {
-            return Err(overloaded(self.pending_len()));
+            return Err(overloaded(self.pending_len()).into());
         }
         if action.writes() {
             node.check_in_flight(action)?;
             if self.lacks_followers() && self.is_new_write(action) {
-                return Err(Failure::no_replicas());
+                let waits: bool = self.awaits_merge() || node.expects_follower();
+                return Err(if waits { Stopped::Locked } else { Failure::no_replicas().into() });
             }
         }
         if self.last() + RECORDS_MAX >= SEQUENCE_MAX {
             // The primary begins a new term long before, unless this is the last one.
             let text = "the version numbers of this partition's term are used up; nothing was done; restart \
                         the partition's primary";
-            return Err(Failure::Refused(text.into()));
+            return Err(Failure::Refused(text.into()).into());
         }
         Ok(())
     }

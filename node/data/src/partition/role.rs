@@ -52,10 +52,11 @@ impl<A, W, D, R> Role<A, W, D, R> {
             {
                 return None;
             }
-            (Assignment::Primary { term, followers, alone, .. }, Self::Primary(primary))
-                if primary.term() == term =>
-            {
-                primary.set_alone(alone);
+            (
+                Assignment::Primary { term, followers, alone, followers_by_default, .. },
+                Self::Primary(primary),
+            ) if primary.term() == term => {
+                primary.set_alone(alone, followers_by_default);
                 primary.on_event(PrimaryEvent::Assigned(followers));
                 return None;
             }
@@ -64,14 +65,25 @@ impl<A, W, D, R> Role<A, W, D, R> {
             (Assignment::Replica { term, primary, assigned }, _) => {
                 Self::Replica(ReplicaLog::new(term, primary, assigned))
             }
-            (Assignment::Primary { term, settled, followers, tails, awaits_start, alone }, _) => {
+            (
+                Assignment::Primary {
+                    term,
+                    settled,
+                    followers,
+                    tails,
+                    awaits_start,
+                    alone,
+                    followers_by_default,
+                },
+                _,
+            ) => {
                 let tails = if copy.tail_fetched { Vec::new() } else { tails };
                 let appending = copy.appends.is_any();
                 let differ = !settled && followers.iter().any(|follower| follower.in_sync);
                 let recovery = (appending || differ || awaits_start || !tails.is_empty())
                     .then(|| Recovery::new(tails, appending, awaits_start));
                 let mut primary = Primary::new(term, recovery, sessions());
-                primary.set_alone(alone);
+                primary.set_alone(alone, followers_by_default);
                 primary.on_event(PrimaryEvent::Assigned(followers));
                 Self::Primary(primary)
             }

@@ -107,9 +107,14 @@ pub(crate) trait Surroundings {
         None
     }
 
-    /// Returns the number of followers that the write of a client must have.
-    fn followers_min(&self) -> usize {
-        0
+    /// Returns the number of followers that the write of a client must have; `None`: the default.
+    fn followers_min(&self) -> Option<usize> {
+        None
+    }
+
+    /// Returns whether a copy that is away resumes at once if writes need it.
+    fn expects_follower(&self) -> bool {
+        false
     }
 
     /// Returns the limits of the databases; `None` if there are none.

@@ -23,6 +23,7 @@ use crate::data::message::{BulkAction, BulkAnswer};
 use crate::data::shared::{RESUME_PAUSE_MS, Shared};
 use crate::data::tasks::TaskBoard;
 use crate::id::{Epoch, NodeId, Partition, Term};
+use crate::partition::DataBug;
 
 /// Upper bound of the passes over the data files in which one copy takes part; it reads the rest by position.
 const PASSES_MAX: u32 = 4;
@@ -289,11 +290,13 @@ impl Copier {
     }
 
     /// Proposes to resume suspended replicas that have been away for `RESUME_PAUSE_MS` while their nodes were
-    /// up, unless their nodes lack room or are on probation. Outdated ones resume at once.
+    /// up, unless their nodes lack room or are on probation. Outdated ones resume at once. So do those that
+    /// writes need, even without room: only deletions can free it.
     pub(crate) fn resume_replicas(&self) {
         let (now, state) = (self.shared.host.monotonic_ms(), self.shared.state());
         let mut away_since = self.away_since.lock();
         let mut seen = HashMap::new();
+        let full_witnesses = self.shared.full_witnesses(&state);
         for (partition, entry) in state.partitions() {
             if entry.primary() != Some(self.shared.node) {
                 continue;
@@ -305,12 +308,20 @@ impl Copier {
                 };
                 let since = away_since.get(&(partition, replica.node)).copied().unwrap_or(now);
                 seen.insert((partition, replica.node), since);
-                let is_kept_out = self.shared.disks.awaits_room(replica.node)
-                    || self.shared.probations.lock().keeps_out(replica.node);
+                // A pending write may be the one that has found no room there.
+                let is_needed = self
+                    .cells
+                    .with_primary(partition, entry.term, |it| it.lacks_followers() && it.pending_len() == 0)
+                    == Some(true)
+                    && !DataBug::FullFollowerStaysOut.is_planted();
+                let is_full =
+                    self.shared.disks.awaits_room(replica.node) || full_witnesses.contains(&replica.node);
+                let is_kept_out =
+                    is_full && !is_needed || self.shared.probations.lock().keeps_out(replica.node);
                 // An outdated copy was not slow. Resuming empties it, and a damaged copy could not fill it.
                 let is_due = match replica.is_outdated() {
                     true => !self.shared.damage.is_in(partition),
-                    false => now >= since + RESUME_PAUSE_MS,
+                    false => is_needed || now >= since + RESUME_PAUSE_MS,
                 };
                 if is_due && !is_kept_out {
                     self.shared.propose(Change::ResumeReplica {

@@ -102,7 +102,8 @@ impl Roles {
             self.shared.damage.note_healed(&state);
         }
         let former = self.shared.view.load_full();
-        let mut changed: BTreeSet<Partition> = if former.takes_part == takes_part {
+        let has_same_rules = former.state.protocol_version == state.protocol_version;
+        let mut changed: BTreeSet<Partition> = if former.takes_part == takes_part && has_same_rules {
             state.changed_since(&former.state).into_iter().collect()
         } else {
             all_partitions().collect()

@@ -70,6 +70,7 @@ pub(crate) use self::view::{Committed, View};
 use super::listeners::Listeners;
 use super::notify::Notifications;
 use super::numbers::read_metadata;
+use crate::api::pressure::MemoryState;
 use crate::channels::Channels;
 use crate::cluster::events::Severity;
 use crate::cluster::standing::{STANDING_NOTE, Standing};
@@ -263,6 +264,13 @@ impl Shared {
     /// Returns whether background work should add no pending writes.
     pub(crate) fn has_many_writes(&self) -> bool {
         self.in_flight.is_full() || self.in_flight.counts().0 > self.pool.size() / PENDING_PARTS
+    }
+
+    /// Returns the witnesses whose disk or memory takes no more data.
+    pub(crate) fn full_witnesses(&self, state: &ClusterState) -> Vec<NodeId> {
+        let is_full =
+            |node: &NodeId| self.disks.awaits_room(*node) || self.memory.of(*node) >= MemoryState::Full;
+        state.members.keys().copied().filter(|node| state.is_witness(*node) && is_full(node)).collect()
     }
 
     /// Returns the name of a node, for messages.

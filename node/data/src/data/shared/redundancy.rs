@@ -1,7 +1,7 @@
 //! The number of followers that a write must have, and the writes that are known to have reached theirs.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use caskade_engine::slots::all_partitions;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::state::ClusterState;
 use crate::documents::{DocumentName, MIN_REPLICAS, SharedSettings};
 use crate::id::Partition;
+
+/// The value `auto` of `min_replicas_to_write`. Every number takes precedence over it.
+const AUTO: i64 = -1;
 
 /// The progress of a node that its next process needs. Older figures cost only time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,9 +27,9 @@ pub struct Confirmed {
 pub struct Redundancy {
     versions: Arc<[AtomicU64]>,
     served_ms: AtomicU64,
-    /// The setting `min_replicas_to_write` of this node, and of the cluster.
-    own_min: AtomicUsize,
-    shared_min: AtomicUsize,
+    /// The setting `min_replicas_to_write` of this node, and of the cluster; [`AUTO`] or a number.
+    own_min: AtomicI64,
+    shared_min: AtomicI64,
 }
 
 impl Redundancy {
@@ -34,8 +37,8 @@ impl Redundancy {
         Self {
             versions: all_partitions().map(|_| AtomicU64::new(0)).collect(),
             served_ms: 0.into(),
-            own_min: 0.into(),
-            shared_min: 0.into(),
+            own_min: AUTO.into(),
+            shared_min: AUTO.into(),
         }
     }
 
@@ -55,24 +58,29 @@ impl Redundancy {
         self.note_lease(former.served_ms);
     }
 
-    /// Takes this node's `min_replicas_to_write`.
-    pub fn set_followers_min(&self, count: u32) {
-        self.own_min.store(count as usize, Ordering::Relaxed);
+    /// Takes this node's `min_replicas_to_write`; `None`: `auto`.
+    pub fn set_followers_min(&self, count: Option<u32>) {
+        self.own_min.store(count.map_or(AUTO, i64::from), Ordering::Relaxed);
     }
 
     /// Takes the cluster's value, so that it holds from this node's first role on.
     pub(crate) fn follow(&self, state: &ClusterState) {
         let settings =
             state.documents.get(&DocumentName::Settings).and_then(|it| SharedSettings::read(it).ok());
-        let count = settings.and_then(|it| usize::try_from(it.number(MIN_REPLICAS)?).ok());
-        self.shared_min.store(count.unwrap_or(0), Ordering::Relaxed);
+        self.shared_min
+            .store(settings.and_then(|it| it.number(MIN_REPLICAS)).unwrap_or(AUTO), Ordering::Relaxed);
     }
 
-    /// Returns the `min_replicas_to_write` in force: this node's or the cluster's, whichever is higher.
-    #[doc(hidden)]
+    /// Returns `min_replicas_to_write`: this node's or the cluster's, whichever is higher; `None`: `auto`.
     #[inline]
-    pub fn followers_min(&self) -> usize {
-        self.own_min.load(Ordering::Relaxed).max(self.shared_min.load(Ordering::Relaxed))
+    pub(crate) fn followers_min(&self) -> Option<usize> {
+        self.own_min.load(Ordering::Relaxed).max(self.shared_min.load(Ordering::Relaxed)).try_into().ok()
+    }
+
+    /// Returns the highest number of followers that a write needs in this state.
+    #[doc(hidden)]
+    pub fn followers_min_in(&self, state: &ClusterState) -> usize {
+        self.followers_min().unwrap_or_else(|| state.most_followers_by_default())
     }
 
     /// Returns a version that a primary of the partition has published.

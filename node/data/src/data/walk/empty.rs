@@ -87,11 +87,11 @@ impl Walker {
         let flushed =
             asked.only.map_or(keys, |only| engine.space_stats(partition, Space::Keys(only)).live_keys);
         // The deletions are refused, with the reason.
-        let lacks_followers = primary.followers().len() < shared.redundancy.followers_min();
+        primary.set_followers_min(shared.redundancy.followers_min());
         let needs_deletions = engine.keeps_history()
-            || lacks_followers
-// Each emptying uses a term, and failovers must never run out of them.
-|| primary.term() > TERM_MAX / 2
+            || primary.lacks_followers()
+            // Each emptying uses a term, and failovers must never run out of them.
+            || primary.term() > TERM_MAX / 2
             || shared.frozen.has(partition)
             || shared.notifications.classes().select(Event::Delete);
         let is_late = shared.time.now_ms() > asked.until_ms;

@@ -4,7 +4,7 @@
 //! which the write builds. With `min_replicas_to_write` at 0, a primary without followers asks to write
 //! alone. With a higher value it refuses the writes of clients, pauses its upkeep, and acknowledges nothing.
 //! It then asks to publish the writes that were in flight only when a reader needs them, because that ends
-//! the claims of the partition's bases.
+//! the claims of the partition's bases. The committed state gives the number for which `auto` stands.
 
 use super::{Alone, Primary, PrimaryAction, version};
 use crate::partition::DataBug;
@@ -16,7 +16,11 @@ const WAITED_ROUNDS: u8 = 2;
 #[derive(Debug)]
 pub(super) struct CopyRule {
     alone: Alone,
-    /// The setting `min_replicas_to_write`.
+    /// The setting `min_replicas_to_write`; `None`: `auto`.
+    setting: Option<usize>,
+    /// The number for which `auto` stands in this partition.
+    by_default: usize,
+    /// The number that is in force.
     followers_min: usize,
     /// Number of the rounds of maintenance that have found a write waiting for a first follower.
     rounds_alone: u8,
@@ -32,6 +36,8 @@ impl CopyRule {
     pub(super) fn new(has_unshared_tail: bool) -> Self {
         Self {
             alone: Alone::Publishes,
+            setting: None,
+            by_default: 0,
             followers_min: 0,
             rounds_alone: 0,
             has_unshared_tail,
@@ -43,7 +49,8 @@ impl CopyRule {
 
 impl<A, W, D> Primary<A, W, D> {
     /// Takes the conduct that the committed state assigns, before the followers of that state.
-    pub(crate) fn set_alone(&mut self, alone: Alone) {
+    pub(crate) fn set_alone(&mut self, alone: Alone, followers_by_default: usize) {
+        self.rule.by_default = followers_by_default;
         if std::mem::replace(&mut self.rule.alone, alone) != alone {
             self.rule.rounds_alone = 0;
         }
@@ -51,7 +58,9 @@ impl<A, W, D> Primary<A, W, D> {
 
     /// Takes the present value of `min_replicas_to_write`.
     #[inline]
-    pub(crate) fn set_followers_min(&mut self, count: usize) {
+    pub(crate) fn set_followers_min(&mut self, setting: Option<usize>) {
+        self.rule.setting = setting;
+        let count: usize = setting.unwrap_or(self.rule.by_default);
         if std::mem::replace(&mut self.rule.followers_min, count) < count && self.lacks_followers() {
             self.abandon_waiters();
         }
@@ -61,6 +70,16 @@ impl<A, W, D> Primary<A, W, D> {
     #[inline]
     pub(crate) fn lacks_followers(&self) -> bool {
         self.followers.len() < self.rule.followers_min
+    }
+
+    /// Returns whether a write has enough followers without one of the present ones.
+    pub(crate) fn can_spare_follower(&self) -> bool {
+        self.followers.len() > self.rule.followers_min
+    }
+
+    /// Returns whether a copy becomes a follower as soon as its own writes are merged.
+    pub(crate) fn awaits_merge(&self) -> bool {
+        !self.unmerged.is_empty()
     }
 
     /// Returns whether this primary orders none of the writes that no client has requested, such as the
@@ -146,6 +165,8 @@ impl<A, W, D> Primary<A, W, D> {
     /// Follows a change from this number of followers to the present one.
     pub(super) fn follow_count(&mut self, former: usize) {
         self.rule.has_reader &= self.followers.is_empty();
+        // Only now: the state that raises the default also brings the first follower.
+        self.set_followers_min(self.rule.setting);
         if self.followers.len() < former && self.lacks_followers() {
             self.abandon_waiters();
         }

@@ -51,7 +51,7 @@ impl Runner for Trace {
                 primary.order(vec![record(key, value)], 0, None, waiter);
             }
             ("demand", Role::Primary(primary)) => {
-                primary.set_followers_min(number(&mut args, "followers")?.try_into()?)
+                primary.set_followers_min(Some(number(&mut args, "followers")?.try_into()?))
             }
             ("read", Role::Primary(primary)) => primary.note_reader(),
             ("stop", Role::Primary(primary)) => primary.stop(),
@@ -85,6 +85,7 @@ fn assignment(args: &mut ArgumentConsumer<'_>) -> Fallible<Assignment> {
             tails: args.take_key("tails").map(node).transpose()?.into_iter().collect(),
             awaits_start: args.take_key("awaits_start").is_some(),
             alone: if args.take_key("needs_follower").is_some() { Alone::Asks } else { Alone::Publishes },
+            followers_by_default: 0,
             followers: copies(args)?,
         },
         other => return Err(format!("unknown role {other}").into()),

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use super::request::Mode;
+use crate::api::advice::MORE_COPIES;
 use crate::frontend::stats::Tally;
 use crate::kv::{
     ActionError, Answer, CLIENT_FLAGS, Entry, Failure, Meta, Outcome, STALE, WIN_SENT, WON, is_head,
@@ -477,7 +478,9 @@ pub(super) fn failure_text(failure: &Failure, write: bool) -> String {
         Failure::Unknown(reason) if write => ("the outcome of this write is not known: ", reason.clone()),
         Failure::Unknown(reason) => ("nothing was changed, but there was no answer: ", reason.clone()),
         Failure::Damaged(reason) => ("damaged: ", reason.clone()),
-        Failure::NoRoom(reason) if failure.is_no_replicas() => ("not done: ", reason.clone()),
+        Failure::NoRoom(reason) if failure.is_no_replicas() => {
+            ("not done: ", format!("{reason} Nothing was written; {MORE_COPIES}"))
+        }
         Failure::NoRoom(reason) => ("out of memory storing object: ", reason.clone()),
     };
     let reason = reason.replace(['\r', '\n'], " ");

@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::encoder::{Encoder, Protocol};
 use super::lcs::Lcs;
+use crate::api::advice::MORE_COPIES;
 use crate::api::dump;
 use crate::exchange::abandoned;
 use crate::frontend::order::{of_only_step, of_steps};
@@ -580,6 +581,9 @@ fn failure_text(failure: &Failure, write: bool, text: &mut Vec<u8>) {
     };
     text.extend_from_slice(prefix.as_bytes());
     text.extend_from_slice(failure.to_string().as_bytes());
+    if failure.is_no_replicas() {
+        text.extend_from_slice(format!(" Nothing was written; {MORE_COPIES}").as_bytes());
+    }
 }
 
 /// Writes the error reply for an outcome of the wrong kind: the data plane broke its contract.

@@ -381,8 +381,12 @@ impl Committer {
 
     /// Returns whether a committed transaction has the copies that `min_replicas_to_write` demands. Its
     /// decider has vouched only for its own partition.
-    async fn has_enough_copies(self: &Arc<Self>, id: TransactionId, partitions: &[Partition]) -> bool {
-        if partitions.len() == 1 || self.shared.redundancy.followers_min() == 0 {
+    pub(in crate::data::route) async fn has_enough_copies(
+        self: &Arc<Self>,
+        id: TransactionId,
+        partitions: &[Partition],
+    ) -> bool {
+        if partitions.len() == 1 || self.shared.redundancy.followers_min_in(&self.shared.state()) == 0 {
             return true;
         }
         // A new primary confirms nothing until a follower has its tail.

@@ -6,6 +6,7 @@
 //! answered that nothing was done, or after it has written that receipt itself. A piece is only delegated to
 //! a node that has one of its keys (rule R26).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,7 +28,9 @@ use crate::data::route::forward::lanes::Lane;
 use crate::data::route::forward::router::{Attempt as Try, read_answer};
 use crate::data::route::way::{Placement as _, Primaries as _};
 use crate::id::{NodeId, Partition};
-use crate::kv::{Action, Answer, Effect, Failure, Once, Operation, Outcome, Purpose, Step, Transaction};
+use crate::kv::{
+    Action, Answer, Effect, Failure, Once, Operation, Outcome, Purpose, Step, Transaction, TransactionId,
+};
 use crate::net::{Class, wire};
 use crate::partition::{DataBug, bars_request, receipt_of};
 
@@ -39,9 +42,8 @@ const DELEGATED_BYTES_MAX: u64 = 16 << 10;
 const WAITING_MAX: usize = 128;
 
 impl Committer {
-    /// A receipt vouches only for the copies of its own partition (rule R30).
     fn allows_delegation(&self) -> bool {
-        self.shared.view.load().state.uses_protocol_6() && self.shared.redundancy.followers_min() == 0
+        self.shared.view.load().state.uses_protocol_6()
     }
 
     /// Returns the gate and its primary, if that node should execute this piece.
@@ -72,15 +74,20 @@ impl Committer {
     }
 
     /// Returns the outcome that a piece's receipt stores. Without one, writes a receipt that bars the piece.
-    async fn reclaim(self: &Arc<Self>, receipt: Once) -> Answer {
+    async fn reclaim(self: &Arc<Self>, receipt: Once, work: &Work) -> Answer {
         // The watched guard makes it wait for a commit that is under way.
         let transaction = Transaction { watched: vec![(guard_of(&receipt), 0)], steps: Vec::new() };
         let key: Bytes = guard_of(&receipt);
+        let partitions: BTreeSet<Partition> =
+            work.keys().chain([&key]).map(|key| partition_of(key)).collect();
         let once = Once { purpose: Purpose::Execute { transaction, is_repeat: true, undo: None }, ..receipt };
-        match self.router.submit_now(Operation { key, action: Action::Once(Box::new(once)) }).wait().await {
-            Ok(outcome @ Outcome::Transaction(_)) => Ok(outcome),
-            _ => Err(in_doubt()),
-        }
+        let stored =
+            self.router.submit_now(Operation { key, action: Action::Once(Box::new(once)) }).wait().await;
+        let Ok(Outcome::Transaction(outcomes)) = stored else { return Err(in_doubt()) };
+        // A receipt vouches only for the copies of its own partition (rule R30). The check needs no id.
+        let is_safe: bool = outcomes.as_ref().is_none_or(Vec::is_empty)
+            || self.has_enough_copies(TransactionId(0), &Vec::from_iter(partitions)).await;
+        if is_safe { Ok(Outcome::Transaction(outcomes)) } else { Err(in_doubt()) }
     }
 }
 
@@ -115,7 +122,7 @@ impl Driver {
             Ok(Try::Final(Err(Failure::Unknown(_)))) | Err(_)
                 if !DataBug::LostPieceRunsAgain.is_planted() =>
             {
-                committer.reclaim(receipt).await?
+                committer.reclaim(receipt, work).await?
             }
             _ => Outcome::Unmet,
         };

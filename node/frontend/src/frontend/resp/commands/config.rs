@@ -11,7 +11,7 @@ use super::cluster::is_standalone;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::syntax_error;
 use super::other_nodes::{self, EVENTS};
-use super::parameter::{Parameter, Target};
+use super::parameter::{AUTO, Parameter, Target};
 use super::sources::{refresh, share};
 use crate::config::{Setting, check_change};
 use crate::data::Capacity;
@@ -81,6 +81,11 @@ pub(super) fn all(server: &ServerState, database: u16) -> Vec<(String, String)> 
 pub(super) fn get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let mut settings = all(context.server, context.client.database.number());
     settings.retain(|(name, _)| args.from(2).any(|pattern| glob::matches(pattern, name.as_bytes(), true)));
+    // Programs for Redis expect a number under this name.
+    if let Some((_, value)) = settings.iter_mut().find(|(name, value)| name == MIN_REPLICAS && value == AUTO)
+    {
+        *value = context.server.keyspace.status().min_replicas_auto.to_string();
+    }
     context.to.map(settings.len());
     for (name, value) in settings {
         context.to.name(&name);

@@ -15,6 +15,8 @@ use crate::kv::{EventClasses, parse_integer};
 
 /// Longest value of a parameter, in bytes.
 const PARAMETER_BYTES_MAX: usize = 1024;
+/// The value of a number that the cluster chooses.
+pub(super) const AUTO: &str = "auto";
 
 /// Key, name and form of the settings that nodes share as numbers, as release 8164da6 does. Four have the
 /// names and errors of Redis.
@@ -23,7 +25,7 @@ static NUMBERED: [(&str, &str, Form); 6] = [
     ("history_bytes", "history_bytes", Form::Size(HISTORY_BYTES_MAX as i64)),
     ("history_keep_s", "history_keep_s", Form::Number(0, HISTORY_KEEP_S_MAX as i64)),
     ("max_clients", "maxclients", Form::Number(1, 1_000_000)),
-    ("min_replicas_to_write", MIN_REPLICAS, Form::Number(0, 4)),
+    ("min_replicas_to_write", MIN_REPLICAS, Form::NumberOrAuto(4)),
     ("notify_keyspace_events", "notify-keyspace-events", Form::Events),
 ];
 
@@ -172,6 +174,8 @@ pub fn parameter_of(setting: &str) -> Option<&'static str> {
 enum Form {
     /// Whole numbers between two bounds, inclusive.
     Number(i64, i64),
+    /// Whole numbers from 0 to this one, or [`AUTO`], which is shared as -1.
+    NumberOrAuto(i64),
     /// Bytes up to this number, also with a unit, as in settings.
     Size(i64),
     /// The letters of [`EventClasses`]; the value has their bits.
@@ -191,6 +195,8 @@ impl Form {
                 let why = || format!("argument must be between {least} and {most} inclusive");
                 is_allowed.then_some(value).ok_or_else(why)
             }
+            Self::NumberOrAuto(_) if text.eq_ignore_ascii_case(AUTO.as_bytes()) => Ok(-1),
+            Self::NumberOrAuto(most) => Self::Number(0, *most).read(text),
             Self::Size(most) => {
                 let bytes = std::str::from_utf8(text).ok().and_then(read_size);
                 let bytes = bytes.and_then(|bytes| i64::try_from(bytes).ok()).filter(|bytes| bytes <= most);
@@ -209,6 +215,7 @@ impl Form {
     fn allows(&self, value: i64) -> bool {
         match self {
             Self::Number(least, most) => (least..=most).contains(&&value),
+            Self::NumberOrAuto(most) => (-1..=*most).contains(&value),
             Self::Size(most) => (0..=*most).contains(&value),
             Self::Events => i64::from(classes(value).bits()) == value,
         }
@@ -216,7 +223,8 @@ impl Form {
 
     fn show(&self, value: i64) -> String {
         match self {
-            Self::Number(..) => value.to_string(),
+            Self::NumberOrAuto(_) if value < 0 => AUTO.to_owned(),
+            Self::Number(..) | Self::NumberOrAuto(_) => value.to_string(),
             Self::Size(_) => show_size(value.unsigned_abs()),
             Self::Events => classes(value).to_string(),
         }
