@@ -319,7 +319,7 @@ impl World {
         let state = self.log.state();
         let others = state.members.iter().filter(|(id, _)| **id != self.nodes[node].id);
         let holders = others.filter(|(_, member)| state.share_of(member) > 0).count();
-        let followers_min = self.settings.min_replicas_to_write as usize;
+        let followers_min = self.settings.min_replicas_to_write.unwrap_or(0) as usize;
         followers_min == 0 || holders > followers_min || self.nodes[node].is_lost
     }
 

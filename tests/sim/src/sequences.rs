@@ -24,7 +24,7 @@ pub const LAYOUTS: [Layout; 8] = [
     THREE,
     Layout { name: "three nodes and a join", grows: true, depth: 4, ..THREE },
     Layout { name: "four nodes", weights: &[100; 4], depth: 4, ..THREE },
-    PAIR,
+    Layout { writes_alone: false, ..PAIR },
     Layout {
         name: "five nodes with three copies",
         weights: &[100; 5],
@@ -45,6 +45,7 @@ const THREE: Layout = Layout {
     losses: 1,
     grows: false,
     has_records: false,
+    writes_alone: true,
     depth: 6,
 };
 const PAIR: Layout = Layout { name: "two nodes and a witness", weights: &[100, 100, 0], ..THREE };

@@ -43,6 +43,10 @@ pub enum Choice {
     DeathInPlan,
     /// The nodes have little memory for requests, and often none.
     TinyPool,
+    /// `min_replicas_to_write` is 0, unless a follower is demanded.
+    LoneWrites,
+    /// Each two nodes share a machine.
+    SharedMachines,
 }
 
 static CHOSEN: OnceLock<Vec<Choice>> = OnceLock::new();
@@ -61,6 +65,8 @@ fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
             Mixed | Membership | Half | History | Collections | Large | Scripts,
         ) => None,
         (Choice::CopiedDirectory | Choice::DeathInPlan, _) => Some("it has a course of its own"),
+        (Choice::SharedMachines, Mixed | Membership | Half | History | Collections | Large) => None,
+        (Choice::SharedMachines, _) => Some("it needs keys whose copies are on given nodes"),
         (Choice::Together | Choice::Witness, _) if !together::fits(kind) => {
             Some("it needs keys whose primaries are given nodes")
         }
@@ -72,7 +78,6 @@ fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
             Some("it bounds rounds or waits")
         }
         (Choice::TinyPool, Full) => Some("it sets the memory of its nodes itself"),
-        (Choice::DemandedFollower, Full) => Some("a follower without a free byte takes no deletion"),
         (Choice::ThreeCopies, Absences | Strangers) => Some("it chooses the number of copies itself"),
         (Choice::Witness | Choice::ThreeCopies, OlderBase | Reassembly | GiveUp | Soak)
         | (Choice::Witness, Restored) => Some("its course needs a stand-in among three nodes"),

@@ -630,7 +630,10 @@ impl World {
         Announcement {
             node: self.nodes[number].id,
             incarnation,
-            peer_addrs: vec![format!("/sim/{place}")],
+            peer_addrs: vec![match settings::has(Choice::SharedMachines) {
+                true => format!("/sim/{}/{place}", place / 2),
+                false => format!("/sim/{place}"),
+            }],
             client_addr: format!("node-{place}:7900"),
             zone: self.settings.zone.clone(),
             weight: self.settings_of(number).weight,

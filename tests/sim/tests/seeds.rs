@@ -309,6 +309,14 @@ fn no_short_sequence_hides_a_wrong_recovery() {
 }
 
 #[test]
+fn no_short_sequence_hides_a_write_on_one_disk_or_an_idle_witness() {
+    for bug in ["OneDiskSuffices", "WitnessStandsAside"] {
+        let (clean, output) = simulate(&["--search", "--cluster", "4", "--former-bug", bug, "--unmended"]);
+        assert!(!clean && output.contains("FAILED after"), "{bug}: {output}");
+    }
+}
+
+#[test]
 fn nothing_is_lost_in_a_database_that_is_kept_together() {
     TOGETHER.iter().for_each(|(faults, seeds)| must_be_clean(&format!("{faults} --together"), *seeds));
 }

@@ -4,6 +4,7 @@
 mod impostors;
 mod replacement;
 mod sequences;
+mod two_disks;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -217,49 +218,6 @@ fn two_nodes_serve_all_keys_after_a_stop_of_all_and_after_a_crash_of_two() {
 }
 
 #[test]
-fn single_copies_can_be_forbidden_and_a_give_up_names_their_period() {
-    with_cluster(Builder::new(2), LIMIT, async |cluster| {
-        cluster.add_node_with(&[("--weight", "0")]).await?;
-        cluster.wait_converged(SOON).await?;
-        let mut written = Written::first(cluster).await?;
-        let mut client = cluster.node(2)?.client().await?;
-        client.ask::<()>(cmd("CONFIG").arg(&["SET", "min-replicas-to-write", "1"])).await?;
-        written.put(cluster, 0..10, Some("on both")).await?;
-        let refused = caskctl(cluster, &["node", "can-stop", &cluster.ids().await?[0]]).await?;
-        ensure!(refused.code == Some(1) && refused.stdout.contains("min_replicas_to_write"), "{refused:?}");
-        cluster.node_mut(0)?.stop().await?;
-        let script = ["EVAL", "return redis.call('SET', 'key:1', 'x')", "0"];
-        for words in [
-            &["SET", "key:1", "x"][..],
-            &["DEL", "key:1"],
-            &["MSET", "key:1", "x", "key:2", "x"],
-            &["RPUSH", "list", "x"],
-            &["FLUSHALL"],
-            &script,
-        ] {
-            let reply = client.ask::<()>(cmd(words[0]).arg(&words[1..])).await;
-            ensure!(
-                reply.as_ref().is_err_and(|error| error.code() == Some("NOREPLICAS")),
-                "{words:?}: {reply:?}"
-            );
-        }
-        written.check(cluster).await?;
-
-        caskctl(cluster, &["config", "set", "min_replicas_to_write", "0", "--all"]).await?.success()?;
-        written.change(cluster).await?;
-        lose_disk(cluster, 1)?;
-        start(cluster, &[0]).await?;
-        let preview = eventually("a give-up is possible", SOON, async || {
-            caskctl(cluster, &["partition", "give-up", "all"]).await?.success()
-        })
-        .await?;
-        ensure!(preview.lines().all(|line| line.len() <= 100), "{preview}");
-        ensure!(preview.replace('\n', " ").contains("Acknowledged writes of the last"), "{preview}");
-        Ok(())
-    });
-}
-
-#[test]
 fn newer_one_of_two_decides_after_a_takeover_from_a_copy_of_the_first_moments() {
     with_cluster(
         Builder::new(1).arg("--together", "0").arg("--tombstone-keep-s", "0"),
@@ -311,7 +269,7 @@ fn own_minimum_of_one_node_counts_for_a_stop_and_for_a_flush_at_another() {
 
 #[test]
 fn no_node_can_stop_while_the_settings_of_the_others_cannot_be_read() {
-    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
         let id = cluster.ids().await?.remove(1);
         eventually("the node can stop", SOON, async || {
             caskctl(cluster, &["node", "can-stop", &id]).await?.success()

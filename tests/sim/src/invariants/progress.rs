@@ -15,7 +15,6 @@ use caskade_node::kv::{Action, Operation};
 
 use super::Watch;
 use crate::machine::virtual_us;
-use crate::settings::{self, Choice};
 use crate::world::{SimNode, World};
 
 /// Longest time without a write, in microseconds: `disk_timeout_ms`, a lease, an election, and as much again.
@@ -59,10 +58,13 @@ impl Watch for Progress {
         let sound: Vec<&SimNode> = members.filter(|node| is_sound(node)).collect();
         let ids: BTreeSet<NodeId> = sound.iter().map(|node| node.id).collect();
         let (state, voters) = (world.log.state(), world.log.voters());
-        let with_data =
-            ids.iter().filter(|id| state.member(**id).is_some_and(|it| it.announcement.weight > 0));
+        let has_data = |id: &NodeId| state.member(*id).is_some_and(|it| it.announcement.weight > 0);
+        let takers =
+            ids.iter().filter(|id| has_data(id) || state.is_witness(**id) && state.data_members() > 1);
+        let followers_min =
+            world.settings.min_replicas_to_write.map_or(state.most_followers_by_default(), |it| it as usize);
         let is_promised = 2 * voters.intersection(&ids).count() > voters.len()
-            && (with_data.count() > 1 || !settings::has(Choice::DemandedFollower))
+            && takers.count() > followers_min
             && world.network.is_open()
             && world.full_disks.is_empty();
         for (number, (version, since_us)) in self.keys.iter_mut().enumerate() {

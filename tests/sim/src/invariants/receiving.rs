@@ -75,7 +75,12 @@ impl Receiving {
                 continue;
             }
             let receiving = up(|role| role != ReplicaRole::Away);
-            let wanted = wanted(state, partition);
+            let can_stand_in = |node: &NodeId| {
+                let is_free = partition.replica(*node).is_none() && !state.placement.leaving.contains(node);
+                state.is_witness(*node) && state.is_up(*node) && is_free
+            };
+            let has_witness = state.ring.replicas(number).len() > 1 && state.members.keys().any(can_stand_in);
+            let wanted = wanted(state, partition).max(if has_witness { 2 } else { 0 });
             if receiving < wanted {
                 return Err(format!(
                     "{receiving} of {wanted} copies of partition {number} get writes: {partition:?}"

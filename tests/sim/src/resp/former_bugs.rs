@@ -15,6 +15,7 @@ mod replication;
 mod requests;
 mod restores;
 mod standby;
+mod two_disks;
 
 use caskade_node::cluster::bugs::ClusterBug;
 use caskade_node::data::DataBug;
@@ -84,6 +85,11 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::UpkeepWritesAlone => lone_writes::upkeep_is_due_while_the_follower_is_away,
     DataBug::ReadersAwaitFollower => lone_writes::follower_dies_amid_transactions,
     DataBug::DoubtOutlastsFailover => lone_writes::decider_dies_before_its_answer,
+    ClusterBug::OneDiskSuffices => two_disks::one_of_two_stops,
+    ClusterBug::WitnessStandsAside => two_disks::disk_is_lost_while_a_witness_stands_in,
+    ClusterBug::CopiesShareMachine => two_disks::machine_with_two_nodes_is_lost,
+    DataBug::FullWitnessStays => two_disks::witness_runs_out_of_space,
+    DataBug::FullFollowerStaysOut => two_disks::only_follower_has_no_free_byte,
     DataBug::InSyncBeforeSync => recoveries::new_copy_loses_power_while_its_source_is_away,
     MemberBug::WeakStoreIsSuspect => recoveries::weak_disk_is_lost_while_a_node_is_away,
     DataBug::MergeAppliesVotes => recoveries::refused_vote_meets_a_give_up,

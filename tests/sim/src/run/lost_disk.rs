@@ -15,7 +15,6 @@ use bytes::Bytes;
 use caskade_engine::SyncPolicy;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::partition_of;
-use caskade_node::config::Settings;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -104,10 +103,7 @@ async fn run(clients: u64, mut rng: StdRng, scene: Option<Scene>) -> Result<Repo
     };
     // With a history, a flush drops no partition.
     let has_history = rng.random_ratio(1, 8) && scene != Some(Scene::Flush);
-    let mut of_nodes = Settings::default();
-    // Beside a witness, a write may otherwise have only the disk that is lost.
-    of_nodes.min_replicas_to_write = u32::from(settings::has(Choice::Witness));
-    let world = World::with_settings(World::draw_seed(&mut rng, has_history), &shape, of_nodes);
+    let world = World::new(World::draw_seed(&mut rng, has_history), &shape);
     let ledger = Arc::new(Ledger::new(world));
 
     let world = Arc::clone(&ledger.world);

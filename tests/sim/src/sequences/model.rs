@@ -40,6 +40,8 @@ pub struct Layout {
     pub grows: bool,
     /// Whether keys are also overwritten and deleted, and primaries crash with a write in flight.
     pub has_records: bool,
+    /// Whether `min_replicas_to_write` is 0.
+    pub writes_alone: bool,
     /// Events of the longest sequences.
     pub depth: usize,
 }
@@ -363,6 +365,9 @@ impl Model {
     fn write(&mut self, change: KeyChange) -> Result<(), String> {
         let Some((at, primary)) = self.primary() else { return Ok(()) };
         let followers = Vec::from_iter(self.entry().followers().map(|replica| number(replica.node)));
+        if followers.is_empty() && !self.layout.writes_alone && self.state.uses_protocol_7() {
+            return self.check_refusal();
+        }
         if !followers.iter().all(|follower| self.acts(*follower))
             || followers.is_empty() && !self.may_be_alone(at, primary)
         {
@@ -386,6 +391,24 @@ impl Model {
             records.write(&group, change, None);
         }
         Ok(())
+    }
+
+    /// Checks that the defaults refuse a write without a follower, and only if no node could be one.
+    fn check_refusal(&self) -> Result<(), String> {
+        if self.state.followers_by_default(PARTITION) == 0 {
+            return Err(format!("a write has one disk: {}", self.entry()));
+        }
+        let is_idle = |node: &&NodeId| {
+            self.state.is_up(**node)
+                && self.entry().replica(**node).is_none()
+                && !self.state.placement.leaving.contains(node)
+        };
+        match self.state.members.keys().find(is_idle) {
+            Some(idle) => {
+                Err(format!("a write is refused beside machine {}: {}", number(*idle), self.entry()))
+            }
+            None => Ok(()),
+        }
     }
 
     fn may_be_alone(&mut self, at: usize, primary: PrimaryRef) -> bool {

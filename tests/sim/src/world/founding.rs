@@ -24,7 +24,9 @@ pub(super) fn apply_choices(shape: &Shape, of_nodes: &mut Settings) -> Shape {
         shape.replicas = 3;
     }
     if settings::has(Choice::DemandedFollower) && shape.nodes > 1 && shape.replicas > 1 {
-        of_nodes.min_replicas_to_write = 1;
+        of_nodes.min_replicas_to_write = Some(1);
+    } else if settings::has(Choice::LoneWrites) {
+        of_nodes.min_replicas_to_write = Some(0);
     }
     if settings::has(Choice::History) {
         of_nodes.history_keep_s = 3600;

@@ -14,7 +14,6 @@ use tokio::time::sleep;
 
 use crate::resp::reply::{Reply, lines};
 use crate::resp::wire::{PAUSE, Site, TRIES};
-use crate::settings::{self, Choice};
 use crate::together;
 use crate::world::World;
 
@@ -112,12 +111,6 @@ impl Cache {
             held.any(|(partition, _)| partition == home || !together::is_on())
         };
         (node..).take(world.nodes.len()).map(|it| it % world.nodes.len()).find(has_copy).unwrap_or(node)
-    }
-
-    /// Returns whether writes get `NOREPLICAS` while a node with copies is away: beside a witness, the other
-    /// one has no follower.
-    pub(super) fn needs_all_nodes() -> bool {
-        settings::has(Choice::DemandedFollower) && settings::has(Choice::Witness)
     }
 
     /// Judges the size by another limit from now on.

@@ -122,17 +122,12 @@ pub(crate) async fn quota(cache: &Cache) -> Result<(), String> {
 pub(crate) async fn absence(cache: &Cache, node: usize) -> Result<(), String> {
     cache.limit(LIMIT, "allkeys-lru").await?;
     // If the absence stops all writes, the cache fills beforehand.
-    let takes_no_write = Cache::needs_all_nodes();
-    for _ in 0..if takes_no_write { 100 } else { 0 } {
-        cache.insist(&cache.new_keys(1)).await?;
-    }
     // A primary then holds 64 tombstones.
     shrink_limits(1 << 16);
     let node = cache.holder_from(node);
     cache.site.world.lock().crash(node, false);
     for written in 0..1000 {
         match cache.ask(&cache.new_keys(1)).await {
-            Some(Reply::Error(text)) if takes_no_write && text.starts_with("NOREPLICAS") => return Ok(()),
             Some(Reply::Error(text)) if text.contains("while a node is missing") && written > 150 => {
                 return Ok(());
             }

@@ -133,9 +133,7 @@ impl Scene<'_> {
         let node = self.cache.rng().random_range(0..3);
         self.cache.site.world.lock().crash(node, false);
         self.check("a crash").await?;
-        if !Cache::needs_all_nodes() {
-            self.write_cold(10).await?;
-        }
+        self.write_cold(10).await?;
         self.check("a failover").await?;
         self.read(&self.hot).await?;
         healed().await?;

@@ -1,4 +1,4 @@
-//! Scenes about `min_replicas_to_write`, mostly on two data nodes beside a witness.
+//! Scenes about `min_replicas_to_write`, mostly on two data nodes beside a witness that takes no writes.
 
 use std::time::Duration;
 
@@ -15,10 +15,20 @@ use crate::resp::stage::demand;
 /// Keys in different partitions.
 const KEYS: usize = 12;
 
-/// Forms the cluster. Returns its data nodes, and its witness, which is the coordinator.
+/// Forms the cluster, with a peer protocol in which no witness stands in.
 async fn pair_and_witness(rng: &mut StdRng, traces: &Traces) -> Result<(SceneCluster, [usize; 3]), String> {
     let mut settings = Settings::default();
-    settings.min_replicas_to_write = 1;
+    settings.min_replicas_to_write = Some(1);
+    settings.protocol_max = 6;
+    form_with_witness(rng, traces, settings).await
+}
+
+/// Forms a cluster of three. Returns its data nodes, and its witness, which is the coordinator.
+pub(super) async fn form_with_witness(
+    rng: &mut StdRng,
+    traces: &Traces,
+    settings: Settings,
+) -> Result<(SceneCluster, [usize; 3]), String> {
     let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
     let witness = cluster.coordinator();
     cluster.apply(&[Fault::Weight(witness, 0)]);
@@ -141,7 +151,6 @@ pub(super) async fn follower_dies_amid_transactions(rng: &mut StdRng, traces: &T
 
 pub(super) async fn decider_dies_before_its_answer(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
     let mut settings = Settings::default();
-    settings.min_replicas_to_write = 1;
     settings.max_value_bytes = 64 << 10;
     let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
     cluster.world().network.fix_delay(Duration::from_millis(10));
