@@ -7,6 +7,7 @@ Usage: packaging/train.py CASKD, with caskctl in the same folder.
 """
 
 import contextlib
+import os
 import socket
 import subprocess
 import sys
@@ -91,7 +92,9 @@ def start(stack, folder, node, founder=None):
     flags = f"--listen 127.0.0.1:{node.redis} --memcached-listen 127.0.0.1:{node.memcached} --log-level off"
     flags += f" --peer-listen 127.0.0.1:{node.peers} --http-listen 127.0.0.1:0 --data-dir {node.redis}"
     flags += f" --bootstrap 127.0.0.1:{founder.peers}" if founder else ""
-    process = stack.enter_context(subprocess.Popen([CASKD, *flags.split()], cwd=folder, stdout=subprocess.PIPE))
+    # The cluster secret of these nodes does not belong into the home of the user.
+    command, variables = [CASKD, *flags.split()], os.environ | {"XDG_STATE_HOME": str(folder)}
+    process = stack.enter_context(subprocess.Popen(command, cwd=folder, env=variables, stdout=subprocess.PIPE))
     stack.callback(process.terminate)
     if not process.stdout.readline():
         raise SystemExit(f"{CASKD} ended before it served")

@@ -67,8 +67,10 @@ def start_server(
     stack: contextlib.ExitStack, log: Path, is_ready: Callable[[], bool], *command: object
 ) -> subprocess.Popen[bytes]:
     """Starts a server in the folder of its log, and waits until it is ready."""
+    # The cluster secret of the nodes does not belong into the home of the user.
+    variables = os.environ | {"XDG_STATE_HOME": str(log.parent)}
     with log.open("a") as file:
-        process = spawn(stack, *command, cwd=log.parent, stdout=file, stderr=file)
+        process = spawn(stack, *command, cwd=log.parent, env=variables, stdout=file, stderr=file)
     wait_until(f"{command[0]} is ready", lambda: process.poll() is not None or is_ready())
     if process.poll() is not None:
         raise Failure(f"{command[0]} has ended with the code {process.returncode}:\n{log.read_text()[-2000:]}")

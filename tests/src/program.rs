@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
-use crate::binaries::binary;
+use crate::binaries::{binary, profile_folder};
 
 const POLL: Duration = Duration::from_millis(20);
 
@@ -57,6 +57,7 @@ impl Program {
         let create = |path: &Path| File::create(path).with_context(|| format!("creating {}", path.display()));
         command.stdin(Stdio::null()).stdout(create(&stdout)?).stderr(create(&stderr)?);
         keep_from_aws(&mut command);
+        keep_from_home(&mut command)?;
         let mut unread = None;
         match to {
             Stderr::File => {}
@@ -195,6 +196,19 @@ pub(crate) fn keep_from_aws(command: &mut Command) {
         ("AWS_ENDPOINT_URL", "none in a test"),
     ];
     command.envs(closed.into_iter().filter(|(name, _)| !own.iter().any(|own| own == name)));
+}
+
+/// Keeps a node from creating its cluster secret in the home of the user who runs the tests. A home that the
+/// test has set stays.
+fn keep_from_home(command: &mut Command) -> Result<()> {
+    const STATE: &str = "XDG_STATE_HOME";
+    let sets = |variable: &str| command.get_envs().any(|(name, value)| name == variable && value.is_some());
+    match (sets(STATE), sets("HOME")) {
+        (true, _) => command,
+        (false, true) => command.env_remove(STATE),
+        (false, false) => command.env(STATE, profile_folder()?.join("caskade-tests-state")),
+    };
+    Ok(())
 }
 
 fn read_lossy(path: &Path) -> String {

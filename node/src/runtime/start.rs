@@ -50,12 +50,13 @@ impl Node {
         listener: &TcpListener,
         supervisor: &Supervisor,
     ) -> anyhow::Result<Arc<Self>> {
+        super::secret::create_for_user(&settings).context(super::secret::WITHOUT_HOME)?;
         let secret = super::secret::load(&settings)?;
         Self::start_with_secret(settings, secret, listener, supervisor, &Start::begin()).await
     }
 
-    /// Starts a node as [`Node::start`] does, with the content of its `cluster_secret_file`. Records the
-    /// reason of each wait in `start`.
+    /// Starts a node as [`Node::start`] does, with a secret that was read before. Records the reason of
+    /// each wait in `start`.
     pub(crate) async fn start_with_secret(
         settings: Settings,
         secret: Option<ClusterSecret>,

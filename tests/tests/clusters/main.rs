@@ -85,6 +85,7 @@ mod paused_subscriber;
 mod placement;
 mod plain_text;
 mod playground;
+mod protection;
 mod pubsub;
 mod queues;
 mod real_programs;

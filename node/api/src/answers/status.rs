@@ -84,7 +84,7 @@ pub struct Status {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_flags: Vec<String>,
-    /// Whether the asked node has no cluster secret.
+    /// Whether the settings of the asked node name no cluster secret.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_secret: bool,

@@ -48,8 +48,8 @@ pub(super) fn relations(settings: &Settings, problems: &mut Vec<Problem>, warnin
 /// Rejects a second cluster secret without a main one, and warns of passwords that end with a newline.
 fn secrets(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) {
     if settings.cluster_second_secret_file.is_some() && settings.cluster_secret_file.is_none() {
-        let text = "cluster_second_secret_file needs cluster_secret_file, because a cluster without a secret \
-                    cannot get one node by node; stop all nodes, and give them cluster_secret_file";
+        let text = "cluster_second_secret_file needs cluster_secret_file; name the file of the present \
+                    secret there";
         problems.push(Problem::new(source(settings, "cluster_second_secret_file"), text.to_owned()));
     }
     for (key, value) in [("requirepass", &settings.requirepass), ("http_token", &settings.http_token)] {

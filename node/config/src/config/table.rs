@@ -252,7 +252,8 @@ settings! {
     /// cluster; this node counts. 0: the first node of bootstrap founds one if no other node answers.
     bootstrap_expect: u32, Int(0..=1_000, "nodes"), 0;
     /// File with the secret that admits nodes to the cluster: mode 0600, the same content on every node. Not
-    /// set: the node serves only this machine, unless insecure is set.
+    /// set: the node serves only this machine, unless insecure is set. Nodes on loopback share the secret of
+    /// the system's user: the first one creates caskade/cluster.secret in $XDG_STATE_HOME or ~/.local/state.
     cluster_secret_file: Option<PathBuf>, OptionalFile, None;
     /// File with a second secret that also admits nodes, while you change the cluster secret.
     cluster_second_secret_file: Option<PathBuf>, OptionalFile, None;

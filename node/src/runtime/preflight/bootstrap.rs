@@ -19,6 +19,7 @@ use crate::member::client_port::{self, ClientPort};
 use crate::member::join::{self, JoinError};
 use crate::member::{rejoin_as_new, store};
 use crate::net::{Network, socket_addrs};
+use crate::runtime::secret::user_file;
 use crate::runtime::wiring::temporary_network;
 
 /// Longest delay of a start that has no other obstacle. The search for the cluster checks slower addresses.
@@ -185,11 +186,15 @@ async fn behind_client_port(network: &Network, port: ClientPort) -> Dialed {
 
 fn other_secret(settings: &Settings, peer: &str) -> Obstacle {
     let cause = format!("the node at {peer} and this node do not have the same cluster secret");
-    let remedy = match settings.cluster_secret_file {
-        Some(_) => "give both the same --cluster-secret-file, or give it to neither",
-        None => "add --cluster-secret-file with a copy of that node's file",
+    let remedy = match (&settings.cluster_secret_file, user_file()) {
+        (None, Some(own)) => format!(
+            "add --cluster-secret-file with a copy of that node's file; without the flag a node has the \
+             secret of its user, here {}",
+            own.display()
+        ),
+        _ => "give both the same --cluster-secret-file".to_owned(),
     };
-    Obstacle::error("cluster-secret", cause, remedy, Fix::ByHand)
+    Obstacle::error("cluster-secret", cause, &remedy, Fix::ByHand)
 }
 
 fn other_cluster(settings: &Settings, own: &str, addr: &str, theirs: ClusterId) -> Obstacle {

@@ -1,7 +1,8 @@
 //! The checks before a start. They report every obstacle at once, with a command line that avoids them.
 //!
-//! Invariants: they create and change nothing. They reject only a start that could never succeed, so a
-//! bootstrap peer that does not run yet is no obstacle. They reserve nothing, so the start can still fail.
+//! Invariants: they change nothing, and only [`finish`] creates a file: the user's cluster secret. They
+//! reject only a start that could never succeed, so a bootstrap peer that does not run yet is no obstacle.
+//! They reserve nothing, so the start can still fail.
 
 mod bootstrap;
 mod directory;
@@ -19,6 +20,7 @@ use self::local::Local;
 pub(crate) use self::local::Preflight;
 use self::obstacle::{Fix, Obstacle};
 use self::proposal::Proposal;
+use super::secret::{self, WITHOUT_HOME};
 use crate::config::{CommandLine, Problem, Settings};
 use crate::identity::ClusterSecret;
 use crate::member::original::forbidding_note;
@@ -50,7 +52,13 @@ pub(crate) async fn finish(
     settings: &Settings,
     command: CommandLine,
 ) -> Result<Option<ClusterSecret>, NotStarted> {
-    let local = begun.examine_files(settings);
+    // Before the first dial: a peer that starts at the same moment may create the secret, too.
+    let created = secret::create_for_user(settings);
+    let mut local = begun.examine_files(settings);
+    if let Err(error) = created {
+        let obstacle = Obstacle::error("cluster-secret", error.to_string(), WITHOUT_HOME, Fix::ByHand);
+        local.obstacles.push(obstacle);
+    }
     let fails = local.obstacles.iter().any(Obstacle::prevents_start);
     let survey = bootstrap::survey(settings, &local, fails).await;
     let can_start = !fails && !survey.obstacles.iter().any(Obstacle::prevents_start);
