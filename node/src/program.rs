@@ -400,7 +400,8 @@ async fn serve(
     let waiting_rooms = ports.answer_while_starting(&start, &security, room.clone())?;
     let starting = async {
         let secret = preflight::finish(checks, &settings, command_line).await?;
-        Node::start_with_secret(settings, secret, &ports.redis, supervisor, &start).await
+        let node = Node::start_with_secret(settings, secret, &ports.redis, supervisor, &start).await?;
+        node.confirm_requirepass(&security.access).await
     };
     let node = tokio::select! {
         started = starting => match started {

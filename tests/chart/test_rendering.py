@@ -111,6 +111,7 @@ class Rendering(unittest.TestCase):
             "settings.max-clients=5": "max-clients",
             "settings.requirepass=word": "use the value auth",
             "settings.listen=7000": "settings.listen",
+            "settings.tls_ca=ca.crt": "no certificate",
             "settings.tls_auth_clients=yes": "no certificate",
             "backup.destination=/tmp/lost": "destination",
             "backup.destination=/backup/shop": "backup.existingClaim",

@@ -1,5 +1,7 @@
 //! One running node: starts its parts, connects them, and stops them.
 
+#[cfg(test)]
+mod access_tests;
 pub(crate) mod check;
 mod clients;
 pub(crate) mod founded;
@@ -18,6 +20,7 @@ mod passwords;
 pub(crate) mod preflight;
 mod private;
 pub mod reload;
+mod requirepass;
 mod secret;
 pub(crate) mod service_manager;
 mod start;

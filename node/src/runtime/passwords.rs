@@ -71,6 +71,12 @@ impl Node {
 
     /// Keeps this node's default user in the committed state, and logs each new warning about it.
     pub(super) async fn share_default_user(&self, access: &Access) -> Infallible {
+        // A node that has started without a lease may have checked outdated users.
+        self.member.wait_until_serving().await;
+        if let Err(refusal) = self.check_requirepass(access) {
+            self.lifecycle.refuse(refusal);
+            return std::future::pending().await;
+        }
         let mut warned = None;
         loop {
             let warning = access.default_user_warning();

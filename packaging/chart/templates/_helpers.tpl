@@ -51,6 +51,8 @@
 {{- fail (printf "the chart sets settings.%s itself; use the value %s" $key (get $elsewhere $key)) -}}
 {{- else if has $key $fixed -}}
 {{- fail (printf "the chart sets settings.%s itself; remove it" $key) -}}
+{{- else if and (eq $key "tls_ca") (not (hasKey $.Values.settings "tls_auth_clients")) -}}
+{{- fail "settings.tls_ca needs settings.tls_auth_clients=optional, because the hooks and jobs of the chart have no certificate" -}}
 {{- else if and (eq $key "tls_auth_clients") (has (toString $value | lower) (list "yes" "true")) -}}
 {{- fail "settings.tls_auth_clients cannot be yes, because the hooks and jobs of the chart have no certificate" -}}
 {{- end -}}

@@ -1,4 +1,4 @@
-//! Passwords in a cluster: a node without one is as closed as the others, and an ignored one gets a warning.
+//! Passwords in a cluster: a node without one is as closed as the others, and a new one takes effect.
 
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(240);
 const SOON: Duration = Duration::from_secs(60);
 
 /// Sends a command after a log-in with `USER:PASSWORD`.
-async fn ask(node: &Node, login: &str, words: &str) -> Result<String> {
+pub(crate) async fn ask(node: &Node, login: &str, words: &str) -> Result<String> {
     let client = redis::Client::open(format!("redis://{login}@{}/", node.addr()))?;
     let config =
         AsyncConnectionConfig::new().set_connection_timeout(Some(SOON)).set_response_timeout(Some(SOON));
@@ -137,9 +137,13 @@ fn node_without_a_password_takes_the_default_user_of_an_acl_file() {
         std::fs::write(&file, "user default on >first ~* +@all -flushall\n")?;
         let builder = Builder::new(2).node_variable(0, "CASKADE_ACLFILE", &file.display().to_string());
         let mut cluster = builder.node_variable(0, "CASKADE_REQUIREPASS", "unused").prepare()?;
+        let founder = cluster.node_mut(0)?;
+        founder.spawn()?;
+        let reason = founder.wait_end(SOON).await?.refusal()?;
+        ensure!(reason.contains("requirepass would have no effect"), "{reason}");
+        founder.set_variable("CASKADE_REQUIREPASS", None);
         start(&mut cluster, 0).await?;
         let founder = cluster.node(0)?;
-        wait_for_log("requirepass is ignored, because the ACL file", SOON, || founder.log()).await?;
         ask(founder, ":first", "SET private treasure").await?;
         starts_closed(&mut cluster, 1).await?;
         reads_the_key(cluster.node(1)?, ":first").await?;

@@ -1,5 +1,6 @@
 //! A password protects the data: no setting is ignored, and other users of the machine find no way around it.
 
+mod settings;
 mod user_secret;
 
 use std::time::Duration;

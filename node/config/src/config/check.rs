@@ -180,6 +180,9 @@ fn certificates(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut
     match (&settings.tls_cert, &settings.tls_key) {
         (Some(_), None) => problem("tls_cert", "a certificate needs its private key; set tls_key"),
         (None, Some(_)) => problem("tls_key", "a private key needs its certificate; set tls_cert"),
+        (None, None) if settings.tls_ca.is_some() => {
+            problem("tls_ca", "client certificates need TLS; set tls_cert and tls_key");
+        }
         (None, None) if settings.tls_auth_clients != ClientCertificates::No => {
             problem("tls_auth_clients", "client certificates need TLS; set tls_cert and tls_key");
         }

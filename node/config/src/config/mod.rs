@@ -61,7 +61,10 @@ pub fn load_with_conflicts(
     env: impl Iterator<Item = (String, String)>,
 ) -> Result<(Loaded, Vec<Problem>), Vec<Problem>> {
     let mut given = given::gather(args, env);
-    let settings = Settings::merge(&mut given);
+    let mut settings = Settings::merge(&mut given);
+    if settings.tls_ca.is_some() && !settings.is_explicit("tls_auth_clients") {
+        settings.tls_auth_clients = ClientCertificates::Yes;
+    }
     let mut problems = given.problems;
     let mut warnings = given.warnings;
     let settings = saved::load_over(settings, &mut problems, &mut warnings);

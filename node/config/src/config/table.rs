@@ -284,18 +284,18 @@ settings! {
     /// stored in the cluster applies.
     replicas: u8, Int(1..=5, "copies"), 2, AtFounding;
     /// Serve addresses beyond this machine without a cluster secret: everyone who can reach the ports can
-    /// read and change the data. Also turns protected_mode off.
+    /// read and change the data. Also turns protected_mode off, unless that is set.
     insecure: bool, Switch, false;
     /// Password of the default user, which clients have unless they name another user. Sentinel clients need
-    /// it as their sentinel password, too. Empty: no password. CONFIG GET does not show it. Other users of
-    /// the machine can read flags: prefer the settings file or the variable.
+    /// it as their sentinel password, too. Empty: no password. The node does not start if a default user
+    /// of the ACL file or the cluster would override a new password. CONFIG GET does not show it.
     requirepass: Hidden, Password, Hidden::default();
     /// File with the users of this node and their permissions, in the form of ACL LIST. It must exist; start
     /// with an empty file. ACL SAVE writes it, ACL LOAD reads it again. Without it the node has the users
     /// that the nodes of the cluster share.
     aclfile: Option<PathBuf>, OptionalFile, None;
     /// Reject clients from other machines while the default user has no password and client certificates are
-    /// not required. No effect with insecure.
+    /// not required. Not set: true, but false with insecure.
     protected_mode: bool, Switch, true;
     /// File with the certificate of this node and those up to its CA (PEM). With tls_cert and tls_key the
     /// ports for clients accept only TLS. The node checks the file every 2 seconds and uses new certificates
@@ -303,10 +303,11 @@ settings! {
     tls_cert: Option<PathBuf>, OptionalFile, None;
     /// File with the private key of tls_cert (PEM).
     tls_key: Option<PathBuf>, OptionalFile, None;
-    /// File with the certificates of the CAs that sign client certificates (PEM).
+    /// File with the certificates of the CAs that sign client certificates (PEM). Clients then need one,
+    /// unless tls_auth_clients is set otherwise.
     tls_ca: Option<PathBuf>, OptionalFile, None;
     /// Whether clients need a certificate signed by tls_ca. no: the node requests none. optional: it verifies
-    /// one if the client sends it. yes: it requires one.
+    /// one if the client sends it. yes: it requires one. Not set: yes with tls_ca, else no.
     tls_auth_clients: ClientCertificates, Certificates, ClientCertificates::No;
     /// Length of a lease: the partitions of a dead node wait at least this long for their next primary. Used
     /// when a cluster is founded.

@@ -82,6 +82,14 @@ impl Access {
         super::file::text(self.users().iter().map(AsRef::as_ref).filter(|user| !is_own(user)))
     }
 
+    /// Returns whether `requirepass` is set, and the default user lacks that password. May compute a slow
+    /// hash.
+    #[doc(hidden)]
+    pub fn ignores_requirepass(&self) -> bool {
+        let (password, user) = (self.options.requirepass.as_bytes(), self.default.user());
+        !password.is_empty() && !user.secrets.iter().any(|secret| secret.matches(password))
+    }
+
     /// Returns a warning with its remedy, if the default user is not the one that the settings suggest.
     #[doc(hidden)]
     pub fn default_user_warning(&self) -> Option<&'static str> {

@@ -7,8 +7,8 @@
 //! them. A denial changes nothing, is counted and logged.
 //!
 //! Differences from Redis: hashes may also be Argon2 (`#$argon2id$v=19$...`); `<` and `>` use only SHA-256.
-//! `requirepass` also applies with an ACL file, unless the file defines the default user. Failed log-ins are
-//! throttled by address.
+//! `requirepass` also applies with an ACL file, whose default user must have that password. Failed log-ins
+//! are throttled by address.
 
 mod account;
 pub mod catalogue;
@@ -55,6 +55,8 @@ use crate::channels::Topic;
 const USERS_MAX: usize = 10_000;
 /// Maximum number of slow hashes computed at one time.
 const SLOW_MAX: usize = 2;
+const LACKS_PASSWORD: &str = "requirepass would have no effect, because the user default lacks that password \
+    (add it there, or remove requirepass)";
 
 /// Settings for users.
 #[derive(Clone, Debug, Default)]
@@ -139,11 +141,12 @@ impl Access {
     /// Creates the users that the options and the ACL file define.
     ///
     /// # Errors
-    /// The ACL file cannot be used.
+    /// The ACL file cannot be used, or its default user lacks the password of the options.
     pub fn new(options: Options) -> Result<Arc<Self>, FileError> {
         let access = Self::with(options);
-        if access.options.file.is_some() {
-            access.load()?;
+        access.load()?;
+        if let Some(path) = access.options.file.as_ref().filter(|_| access.ignores_requirepass()) {
+            return Err(FileError::Lines(vec![format!("{}: {LACKS_PASSWORD}", path.display())]));
         }
         Ok(Arc::new(access))
     }

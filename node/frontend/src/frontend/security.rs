@@ -59,7 +59,8 @@ impl Security {
         let access = Access::new(Options {
             requirepass: settings.requirepass.reveal().to_owned(),
             file: settings.aclfile.clone(),
-            protected: settings.protected_mode && !settings.insecure,
+            protected: settings.protected_mode
+                && (!settings.insecure || settings.is_explicit("protected_mode")),
         })?;
         let tls = match (&settings.tls_cert, &settings.tls_key) {
             (Some(cert), Some(key)) => Some(Tls::load(TlsFiles {
