@@ -81,7 +81,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 
 /// Parses the command line; ends the program after a help text or an error.
 pub(crate) fn parse(version: &'static str) -> Args {
-    let line: Vec<_> = std::env::args_os().collect();
+    let line = caskade_api::arguments::take();
     let program = with_groups(Args::command().long_version(version));
     let args = spelling::parse(&program, &line).map_err(|error| with_redis_flags(error, &program, &line));
     let args = args.unwrap_or_else(|error| exit_with(error));

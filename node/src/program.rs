@@ -17,9 +17,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use caskade_api::EXIT_NO_MEMBER;
 use caskade_api::doctor::Severity;
 use caskade_api::manual::{self, Shell};
+use caskade_api::{EXIT_NO_MEMBER, arguments};
 use caskade_base::platform::own_program;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::FutureExt as _;
@@ -126,10 +126,11 @@ pub fn main() -> ExitCode {
 /// Runs `caskd` as [`main`] does. `--version` prints `version`.
 #[doc(hidden)]
 pub fn main_with_version(version: &'static str) -> ExitCode {
+    let line = arguments::take();
     fit_allocator();
     // Only this user may read the files that the process creates: data files hold the data that ACLs protect.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    let matches = Args::command().long_version(version).try_get_matches();
+    let matches = Args::command().long_version(version).try_get_matches_from(line);
     let matches = matches.unwrap_or_else(|error| with_counterpart(error).exit());
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Some(done) = args.command.as_ref().and_then(manual_of) {

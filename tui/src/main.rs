@@ -153,7 +153,7 @@ impl std::str::FromStr for Size {
 }
 
 fn main() -> ExitCode {
-    let line = Vec::from_iter(std::env::args_os());
+    let line = caskade_api::arguments::take();
     let args = Args::try_parse_from(&line);
     let args = args.unwrap_or_else(|error| exit_with(with_redis_flags(error, &Args::command(), &line)));
     match start(args) {

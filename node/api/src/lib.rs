@@ -11,6 +11,8 @@
 #[doc(hidden)]
 pub mod advice;
 mod answers;
+#[doc(hidden)]
+pub mod arguments;
 pub mod backlog;
 pub mod capacity;
 mod condition;

@@ -1,6 +1,4 @@
 //! Login of `caskctl` and `casktop`: user, password and TLS certificates.
-//!
-//! Other users of the machine can read a password on the command line. Prefer the variable or `--askpass`.
 
 use std::fmt;
 use std::io::Write as _;
@@ -38,8 +36,8 @@ pub struct LoginArgs {
     /// User to log in as [env: CASKADE_USER] [default: the default user].
     #[arg(long, global = true, help_heading = CONNECTION, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Password of the user [env: CASKADE_PASSWORD]. Others on the machine can read a command line: prefer
-    /// the variable, a profile, or --askpass.
+    /// Password of the user [env: CASKADE_PASSWORD]. Your shell's history keeps a command line: prefer the
+    /// variable, a profile, or --askpass.
     #[arg(long, global = true, help_heading = CONNECTION, value_name = "PASSWORD")]
     pub(crate) pass: Option<String>,
     /// Command of the shell whose first line of output is the password.

@@ -80,8 +80,12 @@ fn node_without_a_password_asks_for_that_of_its_cluster() {
         reads_the_key(joiner, ":first").await?;
         wait_for_log("give this node the requirepass or aclfile of the others", SOON, || joiner.log())
             .await?;
-        for page in ["/metrics", "/v1/status", "/v1/nodes", "/v1/tasks", "/v1/events"] {
-            let page = prometheus::fetch(&joiner.http_addr(), page)?;
+        ensure!(prometheus::fetch(&joiner.http_addr(), "/v1/events").is_err());
+        let mut pages = vec![prometheus::fetch(&joiner.http_addr(), "/metrics")?];
+        for question in ["CASK.STATUS", "CASK.NODES", "CASK.TASKS", "CASK.EVENTS"] {
+            pages.push(ask(joiner, ":first", question).await?);
+        }
+        for page in pages {
             ensure!(!page.contains("treasure") && !page.contains("user default on"), "{page}");
         }
         // A change of the shared users through this node leaves it closed.

@@ -1,5 +1,6 @@
 //! A password protects the data: no setting is ignored, and other users of the machine find no way around it.
 
+mod leaks;
 mod settings;
 mod user_secret;
 

@@ -142,6 +142,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_password_is_hidden_from_the_list_of_processes() {
+        for setting in SETTINGS.iter().filter(|setting| setting.is_secret()) {
+            assert!(caskade_api::arguments::PASSWORD_FLAGS.contains(&&*setting.flag()), "{}", setting.key);
+        }
+    }
+
+    #[test]
     fn help_has_each_setting_under_a_heading() {
         let command = ServerArgs::augment_args(Command::default());
         let mut headings = Vec::from_iter(command.get_arguments().skip(1).map(Arg::get_help_heading));

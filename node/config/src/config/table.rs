@@ -242,8 +242,8 @@ settings! {
     /// The node starts without this port if the default one is taken.
     http_listen: SocketAddr, Listen, loopback(7908);
     /// Token that HTTP requests need, except health checks: Authorization: Bearer TOKEN. Empty: only this
-    /// machine can read more than health checks. CONFIG GET does not show it. Other users of the machine can
-    /// read flags: prefer the settings file or the variable.
+    /// machine can read more than health checks, and only the metrics if clients need a password. CONFIG GET
+    /// does not show it.
     http_token: Hidden, Password, Hidden::default();
     /// Peer addresses of nodes of the cluster to join. The node tries them until one answers; its own address
     /// may be among them. Empty: found a new cluster, unless the data directory belongs to one.

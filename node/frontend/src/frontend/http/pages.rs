@@ -8,8 +8,9 @@ use hyper::{Method, Request, StatusCode};
 
 use super::answer::{Answer, of_type, text};
 use super::catch_up::CatchUp;
+use super::health;
 use super::metrics::{OPENMETRICS, TEXT, render};
-use super::{health, permission};
+use super::permission::{self, Denied};
 use crate::api::databases::DATABASES_MAX;
 use crate::api::{Nodes, Status};
 use crate::config::Hidden;
@@ -82,9 +83,7 @@ impl Pages {
             return health::describe(&status, &nodes, not_ready, permitted.is_ok(), json);
         }
         if let Err(denied) = permitted {
-            let mut answer = text(StatusCode::UNAUTHORIZED, denied.text());
-            answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-            return answer;
+            return unauthorized(denied);
         }
         let asked = match request.uri().path() {
             "/metrics" => {
@@ -104,11 +103,23 @@ impl Pages {
             "/v1/plan" => AdminRequest::Plan { words: vec!["STATUS".to_owned()] },
             _ => return text(StatusCode::NOT_FOUND, "there is no such page: / lists all\n"),
         };
+        // Each of these pages is the answer of the command with its name, and `plan` that of its status.
+        let command = request.uri().path().replace("/v1/", "cask.");
+        let access = &self.context.security.access;
+        if self.token.reveal().is_empty() && !permission::needs_no_login(access, &command, b"status") {
+            return unauthorized(Denied::Login);
+        }
         match self.keyspace.admin(asked, None).await {
             Ok(body) => of_type(StatusCode::OK, JSON, body),
             Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, &format!("{reason}\n")),
         }
     }
+}
+
+fn unauthorized(denied: Denied) -> Answer {
+    let mut answer = text(StatusCode::UNAUTHORIZED, denied.text());
+    answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    answer
 }
 
 /// Answers a request to a node that still reads its store or seeks its cluster: it is alive, and not ready.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HOST};
 
+use crate::access::{Access, Asked};
 use crate::api::password::Secret;
 
 /// Reason why a request is rejected.
@@ -17,6 +18,8 @@ pub(super) enum Denied {
     /// The request comes from this machine, but names the node by a host name: a web page whose name was
     /// pointed to this machine (DNS rebinding) does that.
     HostName,
+    /// The node has no token, and a client without a log-in may not send the page's command.
+    Login,
 }
 
 impl Denied {
@@ -31,6 +34,9 @@ impl Denied {
             }
             Self::HostName => {
                 "this URL has a host name: use an IP address or localhost, or set http_token on the node\n"
+            }
+            Self::Login => {
+                "clients must log in for this answer: use caskctl --json, or set http_token on the node\n"
             }
         }
     }
@@ -51,6 +57,13 @@ pub(super) fn check(token: &str, peer: IpAddr, headers: &HeaderMap) -> Result<()
     }
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     if names_an_address(host) { Ok(()) } else { Err(Denied::HostName) }
+}
+
+/// Returns whether a client that has not logged in may send a command. The answers name users and keys.
+pub(super) fn needs_no_login(access: &Access, command: &str, argument: &[u8]) -> bool {
+    let session = access.session();
+    access.is_admitted(&session)
+        && session.user().may(&Asked::new(command, argument), std::iter::empty()).is_ok()
 }
 
 /// Returns whether a `Host` header has an IP address or `localhost`, with or without a port; or is absent.
