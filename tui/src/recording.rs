@@ -1,7 +1,7 @@
 //! Recordings: the answers of a cluster in a file, one round a line as JSON, and their replay.
 //!
 //! A round names events and ring only if they changed. Every [`WHOLE_EVERY`] rounds one has them all, so that
-//! a replay can begin there. The values of keys are never recorded.
+//! a replay can begin there. Keys and their values are never recorded.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Cursor, Read, Seek, SeekFrom, Write};
@@ -10,9 +10,10 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use caskade_api::{Event, RingView, saved};
+use caskade_client::key_names;
 use serde::{Deserialize, Serialize};
 
-use crate::model::HISTORY_MAX;
+use crate::model::{HISTORY_MAX, Snapshot};
 use crate::private;
 use crate::update::Round;
 
@@ -67,7 +68,8 @@ impl Recorder {
         let is_whole = self.rounds.is_multiple_of(WHOLE_EVERY) && round.answer.is_some();
         let mut same_events = false;
         if let Some(answer) = &mut round.answer {
-            (answer.details.key, answer.details.load) = (None, None);
+            answer.details.load = None;
+            remove_keys(answer);
             self.ring = answer.ring.take().or(self.ring.take());
             answer.ring = self.ring.clone().filter(|_| is_whole);
             same_events = !is_whole && answer.events == self.events;
@@ -81,6 +83,17 @@ impl Recorder {
         self.rounds += usize::from(self.rounds > 0 || is_whole);
         serde_json::to_writer(&mut self.file, &Line { at_ms, is_whole, same_events, round })?;
         self.file.write_all(b"\n").and_then(|()| self.file.flush()).context("cannot write the recording")
+    }
+}
+
+fn remove_keys(answer: &mut Snapshot) {
+    answer.details.key = None;
+    let events = answer.events.iter_mut().map(|event| &mut event.message);
+    let alerts = answer.details.alerts.iter_mut().map(|alert| &mut alert.cause);
+    events.chain(alerts).for_each(key_names::remove_from_message);
+    answer.status.rolled_back.iter_mut().for_each(|it| it.keys.fill(key_names::LEFT_OUT.to_owned()));
+    for slow in answer.details.slow.iter_mut().flatten() {
+        slow.command.truncate(slow.command.find(' ').unwrap_or(slow.command.len()));
     }
 }
 
@@ -194,8 +207,7 @@ impl Recording {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::details::{Details, KeyView};
-    use crate::model::Snapshot;
+    use crate::details::{Alert, Details, KeyView, SlowRow};
 
     fn round(number: u64) -> Round {
         let event = |number: u64| Event { time_ms: number, ..Event::default() };
@@ -208,6 +220,22 @@ mod tests {
             ..Snapshot::default()
         };
         Round { answer: Some(answer), failures: Vec::new() }
+    }
+
+    #[test]
+    fn recording_names_no_key() {
+        let rolled_back = caskade_api::RolledBack { count: 1, keys: vec!["cart:7".to_owned()], age_s: 0 };
+        let mut answer = Snapshot::default();
+        answer.events.push(Event { message: rolled_back.text(), ..Event::default() });
+        answer.details.alerts.push(Alert { cause: rolled_back.text(), ..Alert::default() });
+        answer.details.slow = Some(vec![SlowRow { command: "get cart:7".to_owned(), ..SlowRow::default() }]);
+        answer.status.rolled_back = Some(rolled_back);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("record");
+        let round = Round { answer: Some(answer), failures: Vec::new() };
+        Recorder::create(&path).unwrap().write(0, &round).unwrap();
+        let text = std::fs::read_to_string(path).unwrap();
+        assert!(!text.contains("cart") && text.contains("\"get\""), "{text}");
     }
 
     #[test]

@@ -62,14 +62,14 @@ pub(crate) enum ConfigCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum DebugCommand {
     /// Write state, events, settings, statistics, logs and clients of all nodes into a file of JSON. It has
-    /// no values and no passwords. `caskctl --from FILE status` and `casktop --from FILE` open it again.
+    /// no keys, values or passwords. `caskctl --from FILE status` and `casktop --from FILE` open it again.
     #[command(after_help = examples!("debug collect facts.json", "debug collect facts.json --redact"))]
     Collect {
         /// The file; it must not exist.
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Replace addresses and names of users by numbers, and leave out keys. Ids of nodes, zones and paths
-        /// stay.
+        /// Replace addresses and names of users by numbers, and leave out the arguments of administrators'
+        /// commands. Ids of nodes, zones and paths stay.
         #[arg(long)]
         redact: bool,
     },

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
-use crate::command::redact::{redact, remove_passwords};
+use crate::command::redact::{redact, remove_passwords_and_keys};
 use crate::exit::Exit;
 use crate::members::{self, Answer};
 use crate::output::{Output, json_of};
@@ -62,7 +62,7 @@ pub(crate) async fn collect(
         time_ms: now_ms(),
         nodes: answers.into_iter().map(node).collect(),
     };
-    remove_passwords(&mut collected);
+    remove_passwords_and_keys(&mut collected);
     if redacts {
         redact(&mut collected);
     }

@@ -1,18 +1,15 @@
-//! Removes from collected answers what names people, machines and data: users, addresses and keys.
+//! Removes passwords and keys from collected answers, and on request what names people and machines.
 //!
 //! Users, addresses and the names of nodes become numbers, the same ones in all answers, so that the answers
-//! still fit together. Keys, and the arguments of commands, are left out. Ids of nodes, zones and paths stay.
+//! still fit together. The arguments of commands are left out. Ids of nodes, zones and paths stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use caskade_client::collected::Collected;
+use caskade_client::key_names::{self, LEFT_OUT, cut_after};
 use serde_json::Value;
 
-/// Stands for what is left out.
-const LEFT_OUT: &str = "(redacted)";
-/// Precedes the keys in an event about the return of a node.
-const BEFORE_KEYS: &str = "of the present generation: ";
 /// Precedes the command in an event about an administrator.
 const BEFORE_COMMAND: &str = " sent ";
 /// Words after which the name of a user or a client follows.
@@ -26,48 +23,50 @@ const HOST_SETTINGS: [&str; 3] = ["advertise", "advertise_clients", "bootstrap"]
 /// have a password.
 const BEFORE_PASSWORD: [&str; 5] =
     [" sent acl setuser ", "log-in failed", "acl setuser modifier", " masterauth ", " requirepass "];
-/// Texts of log lines after which keys or other data of users follow.
-const BEFORE_DATA: [&str; 2] = [BEFORE_KEYS, "a script logs"];
 
-/// Removes the arguments of commands that may have had a password from events and log lines.
-pub(crate) fn remove_passwords(collected: &mut Collected) {
-    let answers = collected.nodes.iter_mut().flat_map(|node| &mut node.answers);
-    for (_, answer) in
-        answers.filter(|(name, _)| name.starts_with("CASK.LOGS") || name.starts_with("CASK.EVENTS"))
-    {
-        for item in answer.as_array_mut().into_iter().flatten() {
-            let text = if item.is_object() { item.get_mut("message") } else { Some(item) };
-            if let Some(Value::String(text)) = text {
-                cut_after(text, &BEFORE_PASSWORD);
+/// Removes keys, their patterns, and the arguments of commands that may have had a password.
+pub(crate) fn remove_passwords_and_keys(collected: &mut Collected) {
+    for (question, answer) in collected.nodes.iter_mut().flat_map(|node| &mut node.answers) {
+        let name = question.split(' ').next().unwrap_or_default();
+        for text in messages(name, answer) {
+            cut_after(text, &BEFORE_PASSWORD);
+            match name {
+                "CASK.LOGS" => key_names::remove_from_log_line(text),
+                _ => key_names::remove_from_message(text),
             }
+        }
+        if let Some(Value::Array(keys)) = answer.pointer_mut("/rolled_back/keys") {
+            keys.fill(LEFT_OUT.into());
+        }
+        let items = answer.as_array_mut().into_iter().flatten();
+        match name {
+            "SLOWLOG" => items.for_each(without_arguments),
+            "ACL" => items.for_each(without_patterns),
+            _ => {}
         }
     }
 }
 
-/// Leaves out all that follows the first of the marks, which are in lower case.
-fn cut_after(text: &mut String, marks: &[&str]) {
-    let lower = text.to_ascii_lowercase();
-    if let Some(at) = marks.iter().filter_map(|mark| Some(lower.find(mark)? + mark.trim_end().len())).min() {
-        text.truncate(at);
-        text.extend([" ", LEFT_OUT]);
-    }
+/// Returns the lines of the log or the texts of the events, if the answer is that of such a command.
+fn messages<'a>(command: &str, answer: &'a mut Value) -> impl Iterator<Item = &'a mut String> + use<'a> {
+    let items = answer.as_array_mut().filter(|_| matches!(command, "CASK.LOGS" | "CASK.EVENTS"));
+    items.into_iter().flatten().filter_map(|item| {
+        match if item.is_object() { item.get_mut("message")? } else { item } {
+            Value::String(text) => Some(text),
+            _ => None,
+        }
+    })
 }
 
-/// Removes the names from the answers.
+/// Removes the names of people and machines from the answers.
 pub(crate) fn redact(collected: &mut Collected) {
     let mut names = Names::of(collected);
     for node in &mut collected.nodes {
         node.address = names.replaced(&node.address);
         node.error = node.error.as_ref().map(|error| names.replaced(error));
         for (question, answer) in &mut node.answers {
-            let change: fn(&mut Value) = match question.split(' ').next() {
-                Some("SLOWLOG") => without_arguments,
-                Some("CASK.LOGS") => without_data_of_line,
-                Some("CASK.EVENTS") => without_names_of_event,
-                Some("ACL") => without_patterns,
-                _ => |_| (),
-            };
-            answer.as_array_mut().into_iter().flatten().for_each(change);
+            let name = question.split(' ').next().unwrap_or_default();
+            messages(name, answer).for_each(without_arguments_of_admin);
             names.replace_in(answer);
         }
     }
@@ -79,37 +78,26 @@ fn without_arguments(entry: &mut Value) {
     words.skip(1).for_each(|word| *word = LEFT_OUT.into());
 }
 
-/// Leaves out a log line about a key. The log also has the events, with their keys and arguments.
-fn without_data_of_line(line: &mut Value) {
-    let Value::String(line) = line else { return };
-    if line.contains("key=") || line.contains("\"key\"") {
-        *line = LEFT_OUT.into();
-    }
-    // The kind of the event is at the end of the line, which may have been cut.
-    let is_admin = line.contains("user ");
-    without_data(line, is_admin);
-}
-
-fn without_names_of_event(event: &mut Value) {
-    let is_admin = event["kind"] == "admin";
-    if let Some(Value::String(message)) = event.get_mut("message") {
-        without_data(message, is_admin);
-    }
-}
-
-fn without_data(text: &mut String, is_admin: bool) {
-    let command = text.find(BEFORE_COMMAND).filter(|_| is_admin).map(|at| at + BEFORE_COMMAND.len());
+/// Leaves the name of an administrator's command in an event or a log line, and not its arguments.
+fn without_arguments_of_admin(text: &mut String) {
+    // The kind of the event is at the end of a log line, which may have been cut.
+    let command = text.find(BEFORE_COMMAND).filter(|_| text.contains("user "));
+    let command = command.map(|at| at + BEFORE_COMMAND.len());
     if let Some(arguments) = command.and_then(|at| Some(at + text.get(at..)?.find(' ')? + 1)) {
         text.truncate(arguments);
         text.push_str(LEFT_OUT);
     }
-    cut_after(text, &BEFORE_DATA);
 }
 
-/// Removes the patterns of keys and channels from a line of ACL LIST.
+/// Removes the patterns of keys and channels from a line of ACL LIST, also those that open a selector.
 fn without_patterns(user: &mut Value) {
+    let is_pattern = |word: &str| word.trim_start_matches('(').starts_with(['~', '%', '&']);
     let words = user.as_str().unwrap_or_default().split(' ');
-    *user = words.filter(|word| !word.starts_with(['~', '%', '&'])).collect::<Vec<_>>().join(" ").into();
+    let kept = words.filter_map(|word| match is_pattern(word) {
+        true => word.starts_with('(').then_some("("),
+        false => Some(word),
+    });
+    *user = kept.collect::<Vec<_>>().join(" ").into();
 }
 
 /// Returns the names of the members and of joining nodes, and those that the events have for former members.
@@ -239,9 +227,44 @@ mod tests {
         let answers = answers.map(|(question, answer)| (question.to_owned(), answer)).into();
         let nodes = vec![CollectedNode { answers, ..CollectedNode::default() }];
         let mut collected = Collected { nodes, ..Collected::default() };
-        remove_passwords(&mut collected);
+        remove_passwords_and_keys(&mut collected);
         let text = serde_json::to_string(&collected).unwrap();
         assert!(!text.contains("hunter2") && text.contains("sent ACL SETUSER") && text.contains("INFO up"));
+    }
+
+    #[test]
+    fn each_answer_that_names_a_key_loses_it() {
+        let rolled_back = caskade_api::RolledBack { count: 1, keys: vec!["\"cart:7\"".into()], age_s: 0 };
+        let messages = [
+            &rolled_back.text(),
+            "1 keys had changed on both sides and keep the value of the present generation: cart:7",
+            "1 keys had changed on both sides and keep the value of the surviving branch: cart:7",
+            "1 keys got the writes of transactions that were open at the takeover, so check them: cart:7",
+            "a page of the collection cart:7 on node db1 (partition 1, version 2) is damaged",
+        ];
+        let with_fields = [
+            "WARN a key was changed on both sides of a takeover key=\"cart:7\"",
+            "INFO rolled back an unfinished transaction count=1 keys=\"cart:7\"",
+            r#"{"keys":"cart:7","message":"rolled back an unfinished transaction"}"#,
+            r#"{"text":"cart:7","message":"a script logs"}"#,
+            "INFO up",
+        ];
+        let answers = [
+            ("CASK.STATUS", json!({ "rolled_back": rolled_back })),
+            ("CASK.EVENTS 10000", json!(messages.map(|message| json!({ "message": message })))),
+            ("CASK.LOGS 1000", json!([messages, with_fields].concat())),
+            ("SLOWLOG GET 128", json!([[1, 2, 3, ["GET", "cart:7"], "10.0.0.7:5123", ""]])),
+            ("ACL LIST", json!(["user ann on ~cart:7 &cart:7 +get (%R~cart:7 +set)"])),
+        ];
+        let answers = answers.map(|(question, answer)| (question.to_owned(), answer)).into();
+        let nodes = vec![CollectedNode { answers, ..CollectedNode::default() }];
+        let mut collected = Collected { nodes, ..Collected::default() };
+        remove_passwords_and_keys(&mut collected);
+        let text = serde_json::to_string(&collected).unwrap();
+        assert!(
+            !text.contains("cart") && text.contains("INFO up") && text.contains("+get ( +set)"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -286,6 +309,7 @@ mod tests {
         let address = "db1.shop:7900".to_owned();
         let node = CollectedNode { address, answers, ..CollectedNode::default() };
         let mut collected = Collected { nodes: vec![node], ..Collected::default() };
+        remove_passwords_and_keys(&mut collected);
         redact(&mut collected);
         let text = serde_json::to_string(&collected).unwrap();
         for name in ["shop", "10.0.0.7", "fe80", "alice", "order", "vault"] {

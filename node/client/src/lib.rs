@@ -5,6 +5,8 @@
 //! [`stream`] opens a connection without the client library. [`scan`] asks for the keys of all nodes.
 
 pub mod collected;
+#[doc(hidden)]
+pub mod key_names;
 pub mod login;
 pub mod private;
 #[doc(hidden)]

@@ -390,7 +390,7 @@ impl Drop for Playground {
 }
 
 #[test]
-fn facts_of_all_nodes_are_collected_without_values() {
+fn facts_of_all_nodes_are_collected_without_keys_and_values() {
     with_cluster(Builder::new(2), LIMIT, async |cluster| {
         // On a busy machine any command may be slow. Here all are.
         let mut client = cluster.node(0)?.client().await?;
@@ -402,16 +402,13 @@ fn facts_of_all_nodes_are_collected_without_values() {
         let path = file.to_str().context("a path")?;
         ctl(cluster, &["debug", "collect", path]).await?.success()?;
         let text = std::fs::read_to_string(&file)?;
-        let mut facts: serde_json::Value = serde_json::from_str(&text)?;
+        let facts: serde_json::Value = serde_json::from_str(&text)?;
         ensure!(facts["nodes"].as_array().is_some_and(|nodes| nodes.len() == 2), "{text}");
         for (question, name) in [("CASK.STATUS", "members"), ("CASK.NODES", "nodes")] {
             ensure!(facts["nodes"][1]["answers"][question][name].is_array(), "{question}: {text}");
         }
-        ensure!(text.contains("a-key") && !text.contains("a-value"), "{text}");
-        for node in 0..2 {
-            facts["nodes"][node]["answers"]["SLOWLOG GET 128"].take();
-        }
-        ensure!(!facts.to_string().contains("a-key"), "only the slow log names keys: {text}");
+        ensure!(text.contains(r#"["get","(redacted)"]"#), "the slow log is missing: {text}");
+        ensure!(!text.contains("a-key") && !text.contains("a-value"), "{text}");
         let again = ctl(cluster, &["debug", "collect", path]).await?.refusal()?;
         ensure!(again.contains("cannot create"), "{again}");
         Ok(())
