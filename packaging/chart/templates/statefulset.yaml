@@ -122,7 +122,9 @@ spec:
             {{- range $key, $value := .Values.settings }}
             - {name: CASKADE_{{ upper $key }}, value: {{ include "caskade.literal" $value | quote }}}
             {{- end }}
-          {{- if include "caskade.isRedundant" . }}
+          {{- /* Two nodes refuse writes while one is down, however long it has waited. */}}
+          {{- $writesAlone := dig "min_replicas_to_write" "auto" (.Values.settings | default dict) | toString | eq "0" }}
+          {{- if and (include "caskade.isRedundant" .) (or (gt (int .Values.nodes) 2) $writesAlone) }}
           # Kubernetes may update this pod while another one is down, and no disruption budget applies to an update.
           lifecycle:
             preStop:

@@ -49,7 +49,7 @@ fn planned_stop_of_any_node_fails_no_request_and_delays_none() {
 
 #[test]
 fn founder_of_two_nodes_can_be_stopped_and_the_other_serves() {
-    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+    with_cluster(Builder::new(2).arg("--min-replicas-to-write", "0"), LIMIT, async |cluster| {
         let load = SteadyLoad::start(&others(cluster, 0), CLIENTS).await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
         load.forget();

@@ -17,7 +17,7 @@ const KEYS: usize = 1000;
 
 #[test]
 fn damaged_last_copy_is_given_up_by_partition_and_as_a_whole() {
-    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+    with_cluster(Builder::new(2).arg("--min-replicas-to-write", "0"), LIMIT, async |cluster| {
         // Node 1 is down when the loss is accepted, so its records cannot heal anything.
         damage_the_last_copy(cluster).await?;
         let mut client = cluster.node(0)?.client().await?;
@@ -100,7 +100,7 @@ async fn equal_and_whole_after_restarts(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn what_a_live_copy_has_of_a_damaged_one_is_merged_and_not_lost() {
-    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+    with_cluster(Builder::new(2).arg("--min-replicas-to-write", "0"), LIMIT, async |cluster| {
         damage_the_last_copy(cluster).await?;
         cluster.node_mut(1)?.restart().await?;
         let mut client = cluster.node(0)?.client().await?;
@@ -124,7 +124,7 @@ fn what_a_live_copy_has_of_a_damaged_one_is_merged_and_not_lost() {
 
 #[test]
 fn damage_of_single_records_ends_when_they_are_overwritten_given_up_or_healed() {
-    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+    with_cluster(Builder::new(2).arg("--min-replicas-to-write", "0"), LIMIT, async |cluster| {
         set(cluster, 0, "key", KEYS).await?;
         cluster.node_mut(1)?.stop().await?;
         for key in ["key:7", "key:8", "key:9"] {

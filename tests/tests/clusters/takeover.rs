@@ -13,7 +13,7 @@ const RETURN_MAX: Duration = Duration::from_secs(90);
 
 #[test]
 fn one_of_two_takes_over_and_the_data_of_the_lost_founder_is_merged_by_value() {
-    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+    with_cluster(Builder::new(2).arg("--min-replicas-to-write", "0"), LIMIT, async |cluster| {
         let mut founder = cluster.node(0)?.client().await?;
         write(&mut founder, &["old", "gone-by-founder", "gone-by-other", "both"], "before").await?;
         // The founder serves alone and is then killed: the other node does not have these writes.
@@ -143,7 +143,7 @@ fn one_of_two_takes_over_by_itself_with_pair_takeover_auto() {
 
 #[test]
 fn restarted_founder_of_two_serves_only_after_contact_or_with_serve_alone() {
-    with_cluster(Builder::new(2), LIMIT, async |cluster| {
+    with_cluster(Builder::new(2).arg("--min-replicas-to-write", "0"), LIMIT, async |cluster| {
         let other = cluster.node(1)?.status().await?.node_id;
         cluster.node_mut(1)?.kill9()?;
         cluster.wait_member_state(&other, "down", SOON).await?;

@@ -44,8 +44,10 @@ pub struct Status {
     /// Partitions with a stand-in to which the older records are being copied.
     pub partitions_being_rebuilt: u32,
     /// Partitions that the ring puts on fewer machines than it could.
+    #[doc(hidden)]
     pub partitions_sharing_a_machine: u32,
     /// The number for which `auto` stands in the setting `min_replicas_to_write`, now.
+    #[doc(hidden)]
     pub min_replicas_auto: usize,
     /// Background tasks of all nodes.
     pub tasks: Vec<Task>,

@@ -71,22 +71,18 @@ fn remedy_without_copying(of: &Examined) -> Option<String> {
     let copies = |task: &Task| ["migration", "return", "rebuild"].contains(&task.kind.as_str());
     let down = status.members.iter().find(|member| member.state == "down");
     // A witness gets no older records.
-    let can_rebuild =
-        status.members.iter().filter(|member| member.state == "up" && member.weight > 0).count() > 1;
+    let can_rebuild = status.partitions_with_stand_in > status.partitions_being_rebuilt
+        && status.members.iter().filter(|member| member.state == "up" && member.weight > 0).count() > 1;
     Some(match (down, &status.plan) {
         _ if status.lacks_lease() => "start the voters that are down".to_owned(),
         (None, Some(plan)) if plan.paused => "continue the plan with `caskctl plan resume`".to_owned(),
         _ if status.tasks.iter().any(copies) => return None,
-        (Some(node), _)
-            if status.partitions_with_stand_in > status.partitions_being_rebuilt && can_rebuild =>
-        {
-            format!(
-                "start or replace node {}\nuntil then, `caskctl node rebuild {}` makes its copies on the other \
+        (Some(node), _) if can_rebuild => format!(
+            "start or replace node {}\nuntil then, `caskctl node rebuild {}` makes its copies on the other \
              nodes; that begins by itself after rebuild_delay_ms",
-                node.label(),
-                advice::argument(node)
-            )
-        }
+            node.label(),
+            advice::argument(node)
+        ),
         // The reports of the tasks arrive after the commit that starts them.
         (Some(_), _) if status.partitions_being_rebuilt > 0 => return None,
         (Some(node), _) => format!("start or replace node {}", node.label()),
@@ -149,7 +145,8 @@ pub(super) fn writes_refused(of: &Examined) -> Vec<Advised> {
     );
     let remedy = format!(
         "start the data nodes that are down, and keep the setting below the number of copies\nor add a \
-         witness (weight = 0)\nor accept fewer copies: `caskctl config set min_replicas_to_write {followers} --all`"
+         witness (weight = 0)\nor accept fewer copies: \
+         `caskctl config set min_replicas_to_write {followers} --all`"
     );
     vec![Advised { cause, remedy }]
 }

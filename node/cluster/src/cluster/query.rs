@@ -28,6 +28,12 @@ impl PartitionState {
         self.replicas.iter().filter(|replica| replica.role == ReplicaRole::InSync)
     }
 
+    /// Returns the nodes whose copies are away.
+    #[doc(hidden)]
+    pub fn away(&self) -> impl Iterator<Item = NodeId> {
+        self.replicas.iter().filter(|replica| replica.role == ReplicaRole::Away).map(|replica| replica.node)
+    }
+
     /// Returns the replica on a node.
     pub fn replica(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)

@@ -252,7 +252,8 @@ fn stood_in_for(state: &ClusterState, by_witness: bool) -> Option<String> {
             ),
         };
         format!(
-            "{} with one copy of the older records; new writes also have a copy on {second}: each waits for {}",
+            "{} with one copy of the older records; new writes also have a copy on {second}: each waits \
+             for {}",
             counted(count, "partition"),
             named(state, &waited_for),
         )

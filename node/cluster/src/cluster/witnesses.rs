@@ -1,4 +1,4 @@
-//! Witnesses as stand-ins, and the follower that a write needs by default (rule R30), from peer protocol 7 on.
+//! Witnesses as stand-ins, and the follower that a write needs by default (R30), from peer protocol 7 on.
 //!
 //! A witness stands in where the new writes of a partition would otherwise reach only one machine.
 //! Invariant: it receives the writes of that absence, and no rebuild copies older records to it. Only the
@@ -26,7 +26,7 @@ impl ClusterState {
         replica.stand_in.is_some_and(|stand_in| !stand_in.rebuild) && self.is_witness(replica.node)
     }
 
-    /// Returns the number of followers that a write of a partition needs if `min_replicas_to_write` is `auto`.
+    /// Returns the number for which `auto` stands in `min_replicas_to_write`, in one partition.
     #[doc(hidden)]
     pub fn followers_by_default(&self, partition: Partition) -> usize {
         // With a takeover, an operator has chosen to continue without these copies.
@@ -36,6 +36,8 @@ impl ClusterState {
         usize::from(
             self.uses_protocol_7()
                 && self.ring.replicas(partition).len() > 1
+                // A single node keeps taking writes if its first partner dies before it has any copy.
+                && !self.promotions.is_empty()
                 && !others.all(is_given_up)
                 && !ClusterBug::OneDiskSuffices.is_planted(),
         )

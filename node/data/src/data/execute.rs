@@ -19,7 +19,6 @@ use super::cells::{Cells, PrimaryState, Reply, Role};
 use super::cold_bookkeeping::keys_to_load;
 use super::metering::{Metering, keep_seen};
 use super::shared::{Lease, Shared, full, is_near_whole_second};
-use crate::data::maintenance::away_nodes;
 use crate::id::{Partition, Term};
 use crate::kv::collection::InnerPages;
 use crate::kv::{
@@ -252,7 +251,7 @@ impl Surroundings for Here<'_> {
 
     fn expects_follower(&self) -> bool {
         let state = self.shared.state();
-        let mut away = state.partition(self.partition).into_iter().flat_map(away_nodes);
+        let mut away = state.partition(self.partition).into_iter().flat_map(|entry| entry.away());
         away.any(|node| state.is_up(node) && !self.shared.probations.lock().keeps_out(node))
     }
 

@@ -91,7 +91,7 @@ impl Maintenance {
                 primary.suspend_slow(now_ms, timeout_ms);
                 primary.set_followers_min(followers_min);
                 if primary.lacks_followers() && !DataBug::PauseKeepsNeededCopyOut.is_planted() {
-                    needed.extend(state.partition(partition).into_iter().flat_map(away_nodes));
+                    needed.extend(state.partition(partition).into_iter().flat_map(PartitionState::away));
                 }
                 primary.repeat_request_to_write_alone();
                 self.shared.redundancy.confirm(partition, primary.confirmed());
@@ -171,11 +171,6 @@ impl Maintenance {
             });
         }
     }
-}
-
-/// Returns the nodes whose copies of a partition are away.
-pub(super) fn away_nodes(entry: &PartitionState) -> impl Iterator<Item = NodeId> {
-    entry.replicas.iter().filter(|it| it.role == ReplicaRole::Away).map(|it| it.node)
 }
 
 /// Returns whether a primary can begin a new term now. That makes its copies begin again, so it waits for

@@ -78,6 +78,7 @@ fn write_needs_a_follower_while_the_cluster_keeps_two_copies() {
     for (name, state, followers) in [
         ("one node", upgraded(founded(2)), 0),
         ("one node and a witness", after(&upgraded(founded(2)), [started(2, 1, 0)]), 0),
+        ("a first join that fails", without(&after(&upgraded(founded(2)), [started(2, 1, 100)]), 2), 0),
         ("one copy", after(&upgraded(founded(1)), [started(2, 1, 100)]), 0),
         (
             "a pair that can return to the last release",
