@@ -10,16 +10,19 @@
 //! covers; merges rely on this when they drop tombstones. Nothing here is ordered against appends of a
 //! replicating owner: a store is open as one of the two types only.
 
+mod expired;
+
 use std::collections::HashMap;
 use std::slice;
 
 use bytes::Bytes;
 
+use self::expired::{Expired, Search};
 use crate::clock::now_ms;
 use crate::core::Core;
 use crate::error::{AppendError, ReadError, StoreError};
 use crate::log::record::{UNWRITTEN, Unwritten};
-use crate::record::{Record, Version};
+use crate::record::Version;
 use crate::stripes::Place;
 
 /// A set of puts and deletes that [`Engine::write`](crate::Engine::write) applies atomically.
@@ -144,19 +147,43 @@ pub(crate) fn write_if(
     Ok(Conditional::Done(record.version))
 }
 
-/// Replaces the key's record by a tombstone if it still has this version and has expired; returns whether it
-/// did. For code that finds expired records in a store that is not replicated.
-pub(crate) fn bury_expired(core: &Core, key: &[u8], version: Version) -> Result<bool, StoreError> {
-    let place = Place::of(key);
-    let _exclusive = core.embedded.exclusive(place);
-    let mut tombstone = own_record(core, place, key, None, 0)?;
-    let expired =
-        |record: &Record| record.version == version && record.value.is_some() && !record.is_present(now_ms());
-    if !core.read(key)?.as_ref().is_some_and(expired) {
-        return Ok(false);
+/// Replaces the expired records by tombstones, so that merges free their space. Returns their number. Does
+/// nothing in a replicated store, whose owner judges expiry.
+pub(crate) fn delete_expired(core: &Core) -> u64 {
+    if core.replicated {
+        return 0;
     }
-    core.append_and_publish(slice::from_mut(&mut tombstone))?;
-    Ok(true)
+    let mut search = Search::new(core, now_ms());
+    let mut deleted = 0;
+    while !core.merges.is_closing()
+        && let Some(expired) = search.next()
+    {
+        match bury(core, &expired) {
+            Ok(count) => deleted += count,
+            Err(error) => {
+                tracing::warn!(%error, "cannot delete expired records; they read as absent; this is retried");
+                break;
+            }
+        }
+    }
+    deleted
+}
+
+/// Deletes those of these keys that still have their version, in one append. Returns their number.
+fn bury(core: &Core, expired: &[Expired]) -> Result<u64, AppendError> {
+    let places = Vec::from_iter(expired.iter().map(|expired| Place::of(&expired.key)));
+    let _exclusive = core.embedded.all_exclusive(&places);
+    let mut tombstones = Vec::with_capacity(expired.len());
+    for (Expired { key, version }, &place) in expired.iter().zip(&places) {
+        // Created before the check: if the partition is dropped after the check, this write is dropped too.
+        let tombstone = own_record(core, place, key, None, 0)?;
+        let (_, unchanged) = core.keydir.version_at(place.partition, place.position, *version);
+        tombstones.extend(unchanged.map(|_| tombstone));
+    }
+    if !tombstones.is_empty() {
+        core.append_and_publish(&mut tombstones)?;
+    }
+    Ok(tombstones.len() as u64)
 }
 
 /// Creates a record with a new version, above any version that an owner assigned. The caller holds the key's

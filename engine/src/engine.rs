@@ -1,7 +1,7 @@
 //! [`Engine`]: an open store for a program that embeds it.
 //!
-//! The store is its own owner: it draws versions from a counter, treats an expired key as absent, and its
-//! merges turn expired records into tombstones and drop tombstones that hide nothing.
+//! The store is its own owner: it draws versions from a counter, treats an expired key as absent, and turns
+//! its record into a tombstone. Its merges drop tombstones that hide nothing.
 
 use std::fmt;
 use std::ops::Bound;
@@ -80,7 +80,8 @@ impl Engine {
         self.put_with_expiry(key, value, 0)
     }
 
-    /// Sets the key's value, with its expiry in milliseconds since 1970; 0: never.
+    /// Sets the key's value, with its expiry in milliseconds since 1970; 0: never. The engine's thread
+    /// deletes the key about a second after that time, so that merges free its space.
     pub fn put_with_expiry(&self, key: &[u8], value: &[u8], expiry_ms: u64) -> Result<(), AppendError> {
         embedded::put(&self.0, key, value, expiry_ms)
     }
@@ -119,7 +120,8 @@ impl Engine {
     }
 
     /// Returns an iterator over all present keys and their records, in no particular order. A key that is
-    /// written or deleted meanwhile may be missing; every other key is returned once.
+    /// written or deleted meanwhile may be missing; every other key is returned once. A damaged record is
+    /// returned as an error in its place; the iteration then continues.
     pub fn iterate(&self) -> Iter {
         Iter::new(self.0.clone())
     }
@@ -212,16 +214,16 @@ impl Engine {
         self.0.log.sync()
     }
 
-    /// Does the work of the engine's thread (see [`Options::background`]) in the calling thread: writes
-    /// missing hint files and runs due merges, at any time of the day. Waits for such work if another thread
-    /// does it already.
+    /// Does the work of the engine's thread (see [`Options::background`]) in the calling thread: deletes
+    /// expired keys, writes missing hint files and runs due merges, at any time of the day. Waits for such
+    /// work if another thread does it already.
     pub fn run_once(&self) -> Result<Merged, MergeError> {
         merge::look_at_space(&self.0)?;
         merge::run_once(&self.0, &|| true)
     }
 
-    /// Completes the active file and merges every data file that has dead bytes, regardless of the triggers
-    /// and the window. Reads and writes continue meanwhile.
+    /// Deletes expired keys, completes the active file and merges every data file that has dead bytes,
+    /// regardless of the triggers and the window. Reads and writes continue meanwhile.
     pub fn merge(&self) -> Result<Merged, MergeError> {
         merge::merge_all(&self.0)
     }

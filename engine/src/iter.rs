@@ -11,9 +11,6 @@ use crate::open::OpenStore;
 use crate::record::Record;
 use crate::slots::{Partition, all_partitions};
 
-/// Number of positions that [`Iter`] reads at a time.
-const ITER_STEP: usize = 64;
-
 /// Iterator over the present keys of a store: [`Engine::iterate`](crate::Engine::iterate).
 #[derive(Debug)]
 pub struct Iter {
@@ -51,7 +48,7 @@ impl Iterator for Iter {
                     return Some(Ok(record));
                 }
             }
-            if self.positions.is_empty() {
+            let Some(position) = self.positions.pop_front() else {
                 if self.from.is_none() {
                     self.partition = self.partitions.next()?;
                 }
@@ -63,9 +60,9 @@ impl Iterator for Iter {
                 live.dedup();
                 self.positions = live.into();
                 continue;
-            }
-            let step: Vec<u64> = self.positions.drain(..ITER_STEP.min(self.positions.len())).collect();
-            match self.store.read_positions(self.partition, &step) {
+            };
+            // One position at a time, so that a damaged record costs no other key.
+            match self.store.read_position(self.partition, position) {
                 Ok(records) => self.ready.extend(records),
                 Err(error) => return Some(Err(error)),
             }

@@ -111,6 +111,14 @@ impl Slice {
         Self { keys, ..Self::default() }
     }
 
+    /// Updates the timers for an entry that was inserted. `had_expiry`: the entry that it replaces had one.
+    #[inline]
+    fn note_expiry(&mut self, had_expiry: bool, new: &Entry, expiry_ms: u64) {
+        if had_expiry || new.expires() {
+            self.timers.change(new.position, had_expiry, new.expires().then_some(expiry_ms));
+        }
+    }
+
     /// Adds an entry to the statistics, or with a `sign` of -1 subtracts it. Both use the bytes of its coded
     /// length.
     fn count(&mut self, entry: &Entry, sign: i64) {
@@ -134,8 +142,6 @@ pub(crate) struct Keydir {
     index: Index,
     /// Whether the store may have collections, whose pages the ordered index leaves out.
     has_collections: bool,
-    /// Whether an owner searches for due records. Otherwise there are no timers.
-    has_timers: bool,
     slices: Vec<Mutex<Slice>>,
     /// The era of each partition. It changes under the lock of its slice; an append reads it without.
     eras: Vec<AtomicU32>,
@@ -149,7 +155,6 @@ impl Keydir {
         Self {
             index,
             has_collections: false,
-            has_timers: false,
             slices,
             eras: eras.iter().copied().map(AtomicU32::new).collect(),
             figures: FileStats::new(),
@@ -158,10 +163,6 @@ impl Keydir {
 
     pub(crate) fn with_collections(self, has_collections: bool) -> Self {
         Self { has_collections, ..self }
-    }
-
-    pub(crate) fn with_timers(self, has_timers: bool) -> Self {
-        Self { has_timers, ..self }
     }
 
     pub(crate) fn index(&self) -> Index {
@@ -310,7 +311,7 @@ impl Keydir {
             loaded.stats.highest_version = loaded.stats.highest_version.max(entry.version());
         }
         loaded.stats.highest_version = loaded.stats.highest_version.max(highest_version);
-        for &(position, expiry_ms) in entries.expiries().iter().filter(|_| self.has_timers) {
+        for &(position, expiry_ms) in entries.expiries() {
             loaded.timers.change(position, false, Some(expiry_ms));
         }
         if let Some(ordered) = &mut loaded.keys {
@@ -460,7 +461,7 @@ impl Keydir {
                 slice.tables.insert(space, new);
                 slice.count(&new, 1);
                 self.figures.add(&new);
-                self.note_expiry(slice, false, &new, candidate.expiry_ms);
+                slice.note_expiry(false, &new, candidate.expiry_ms);
                 self.note_key(slice, candidate);
                 Published::New
             }
@@ -473,15 +474,7 @@ impl Keydir {
             slice.count(old, -1);
             self.figures.add(&new);
             self.figures.subtract(old);
-            self.note_expiry(slice, old.expires(), &new, expiry_ms);
-        }
-    }
-
-    /// Updates the timers for an entry that was inserted. `had_expiry`: the entry that it replaces had one.
-    #[inline]
-    fn note_expiry(&self, slice: &mut Slice, had_expiry: bool, new: &Entry, expiry_ms: u64) {
-        if (had_expiry || new.expires()) && self.has_timers {
-            slice.timers.change(new.position, had_expiry, new.expires().then_some(expiry_ms));
+            slice.note_expiry(old.expires(), &new, expiry_ms);
         }
     }
 }
@@ -577,7 +570,7 @@ impl Keydir {
         if let (Some(keys), Some(key)) = (&mut slice.keys, key) {
             keys.remove(&key);
         }
-        if entry.expires() && self.has_timers {
+        if entry.expires() {
             slice.timers.change(entry.position, true, None);
         }
         slice.count(entry, -1);

@@ -55,7 +55,7 @@ fn at(file: FileSlot, offset: u32, len: u32) -> Location {
 }
 
 fn keydir(index: Index) -> Keydir {
-    Keydir::new(&[0; PARTITIONS as usize], index).with_timers(true)
+    Keydir::new(&[0; PARTITIONS as usize], index)
 }
 
 fn candidate<'a>(key: &'a [u8], position: u64, version: u64, at: Location) -> Candidate<'a> {

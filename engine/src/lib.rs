@@ -31,8 +31,8 @@
 //! - an append that was acknowledged under [`SyncPolicy::Always`] survives any crash;
 //! - the engine never returns a record whose checksum or key does not match;
 //! - after a crash either all records of one append are present, or none;
-//! - the index takes about 29 bytes of memory per key, whatever the key's length; it holds the keys
-//!   themselves only if an ordered index was requested ([`options::Index`]);
+//! - the index takes about 29 bytes of memory per key, whatever the key's length, and 16 more for an
+//!   expiry; it holds the keys themselves only if an ordered index was requested ([`options::Index`]);
 //! - at most one engine has a directory open.
 //!
 //! The engine has no network, cluster or async runtime code; every call is synchronous.

@@ -52,6 +52,7 @@ use self::space::complete_dead_active;
 pub(crate) use self::space::{fit_file_limit, look_at_space};
 use crate::core::Core;
 use crate::data_file::DataFile;
+use crate::embedded::delete_expired;
 use crate::error::MergeError;
 use crate::task::{Merged, TaskKind, TaskState, TaskStatus};
 
@@ -61,23 +62,26 @@ pub(crate) fn run_once(core: &Core, merges: &dyn Fn() -> bool) -> Result<Merged,
     if let Some(_idle) = core.merges.running.try_lock() {
         core.merges.stop.store(false, Ordering::Release);
     }
-    do_chores(core);
+    let records_expired = do_chores(core);
     let merged = if merges() { merge_while_due(core, merges) } else { Ok(Merged::default()) };
     // Also after a failed merge, whose inputs stay.
     let hints = write_hints(core, &[]);
     let mut done = merged?;
     done.hints += hints?;
-    Ok(done)
+    Ok(Merged { records_expired, ..done })
 }
 
-/// Adapts the size of data files, frees unused hints, and trims the history.
-pub(crate) fn do_chores(core: &Core) {
+/// Deletes expired keys, adapts the size of data files, frees unused hints, and trims the history. Returns
+/// the number of the deleted keys.
+pub(crate) fn do_chores(core: &Core) -> u64 {
+    let expired = delete_expired(core);
     fit_file_limit(core);
     core.active_hints.age();
     core.names.age();
     core.rounds.age();
     core.files.age_changes();
     core.history.prune(core.merges.is_space_low());
+    expired
 }
 
 /// Performs runs until no file is due. Before each run, which may be long, writes the hints of the files that
@@ -96,10 +100,10 @@ fn merge_while_due(core: &Core, merges: &dyn Fn() -> bool) -> Result<Merged, Mer
     Ok(done)
 }
 
-/// Seals the active file and merges every file with dead bytes.
+/// Deletes expired keys, seals the active file and merges every file with dead bytes.
 pub(crate) fn merge_all(core: &Core) -> Result<Merged, MergeError> {
     core.history.prune(core.merges.is_space_low());
-    let mut done = Merged::default();
+    let mut done = Merged { records_expired: delete_expired(core), ..Merged::default() };
     let below = core.log.seal_active()?;
     // Files that this call itself begins are not merged again.
     let highest = core.directory.highest_id();

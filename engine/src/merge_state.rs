@@ -165,9 +165,14 @@ impl Merges {
         self.closing.store(true, Ordering::Release);
     }
 
+    /// Returns whether the store is being closed.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Acquire)
+    }
+
     /// Returns whether the running merge must end.
     pub(crate) fn stopped(&self) -> bool {
-        self.stop.load(Ordering::Acquire) || self.closing.load(Ordering::Acquire)
+        self.stop.load(Ordering::Acquire) || self.is_closing()
     }
 }
 

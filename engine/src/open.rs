@@ -63,7 +63,7 @@ pub(crate) fn open(
         Directory::open(file_system.clone(), &options.path, options.reserve_bytes)?;
     let strays = set_strays_aside(&mut directory, &mut listing);
     let eras = directory.load_eras(&mut listing)?;
-    let keydir = Keydir::new(&eras.eras, options.index).with_collections(replicated).with_timers(replicated);
+    let keydir = Keydir::new(&eras.eras, options.index).with_collections(replicated);
     let files = Arc::new(FileTable::new(file_system, &options));
     let Recovered { mut report, writer, highest_version, unreadable } =
         recover(&options, &directory, &listing, &files, &keydir)?;

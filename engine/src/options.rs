@@ -116,8 +116,9 @@ pub struct Options {
     /// handler, so that a file that was cut or cannot be read causes an error; the handler passes on all
     /// other faults.
     pub map_files: bool,
-    /// Whether a thread of the engine writes hint files and merges. Default true. If false, only
-    /// [`Engine::run_once`](crate::Engine::run_once) does this.
+    /// Whether a thread of the engine writes hint files, merges, and deletes the expired keys of an
+    /// [`Engine`](crate::Engine). Default true. If false, only [`Engine::run_once`](crate::Engine::run_once)
+    /// does this.
     pub background: bool,
     /// Whether a thread of the engine commits queued appends, or syncs at the interval. Default true. If
     /// false, only [`replicated::Store::commit_appends`] or [`replicated::Store::sync`] does this: for owners

@@ -4,33 +4,34 @@ use super::*;
 use crate::engine::Engine;
 use crate::options::{Options, SyncPolicy};
 
-#[test]
-fn only_the_expired_record_of_that_version_is_buried() {
-    let directory = tempfile::tempdir().unwrap();
-    let options = Options { sync: SyncPolicy::Never, ..Options::new(directory.path()) };
-    let (engine, _) = Engine::open(options).unwrap();
-    engine.put_with_expiry(b"past", b"value", 1).unwrap();
-    engine.put_with_expiry(b"future", b"value", u64::MAX).unwrap();
-    engine.put(b"ever", b"value").unwrap();
-    let version = |key: &[u8]| engine.read(key).unwrap().unwrap().version;
-    for key in [&b"future"[..], b"ever"] {
-        assert!(!bury_expired(&engine.0, key, version(key)).unwrap());
-    }
-    assert!(!bury_expired(&engine.0, b"past", version(b"past") - 1).unwrap());
-    assert!(!bury_expired(&engine.0, b"never there", 1).unwrap());
-    assert!(bury_expired(&engine.0, b"past", version(b"past")).unwrap());
-    assert!(!bury_expired(&engine.0, b"past", version(b"past")).unwrap(), "it is a tombstone already");
-    assert_eq!((engine.stats().live_keys, engine.stats().tombstones), (2, 1));
+fn open(directory: &tempfile::TempDir) -> Engine {
+    let options = Options { sync: SyncPolicy::Never, background: false, ..Options::new(directory.path()) };
+    Engine::open(options).unwrap().0
 }
 
 #[test]
-fn record_written_anew_is_not_buried() {
+fn only_expired_records_are_deleted_also_if_their_timers_are_wrong() {
     let directory = tempfile::tempdir().unwrap();
-    let options = Options { sync: SyncPolicy::Never, ..Options::new(directory.path()) };
-    let (engine, _) = Engine::open(options).unwrap();
+    let engine = open(&directory);
+    engine.put_with_expiry(b"past", b"value", 1).unwrap();
+    engine.put_with_expiry(b"past too", b"value", 1).unwrap();
+    engine.put_with_expiry(b"future", b"value", u64::MAX).unwrap();
+    engine.put(b"ever", b"value").unwrap();
+    let (version, place) = (engine.read(b"future").unwrap().unwrap().version, Place::of(b"future"));
+    engine.0.keydir.date(place.partition, place.position, &[(version, 7)]);
+    assert_eq!(delete_expired(&engine.0), 2);
+    assert_eq!(delete_expired(&engine.0), 0, "they are tombstones already");
+    assert_eq!((engine.stats().live_keys, engine.stats().tombstones), (2, 2));
+    assert_eq!(engine.0.keydir.only_live_key(place.partition, place.position), None);
+}
+
+#[test]
+fn record_written_after_the_search_is_not_buried() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(&directory);
     engine.put_with_expiry(b"key", b"old", 1).unwrap();
-    let met = engine.read(b"key").unwrap().unwrap();
+    let found = Search::new(&engine.0, 1).next().unwrap();
     engine.put(b"key", b"new").unwrap();
-    assert!(!bury_expired(&engine.0, b"key", met.version).unwrap());
+    assert_eq!(bury(&engine.0, &found).unwrap(), 0);
     assert_eq!(engine.get(b"key").unwrap().as_deref(), Some(&b"new"[..]));
 }

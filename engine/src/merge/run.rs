@@ -9,10 +9,8 @@ use super::output::Output;
 use super::replaced::ReplacedRecords;
 use super::select::reach_of_others;
 use super::space;
-use crate::clock::now_ms;
 use crate::core::Core;
 use crate::data_file::{DataFile, FileSlot, Location, open_to_read};
-use crate::embedded::bury_expired;
 use crate::error::MergeError;
 use crate::file_scan::{Bounds, End};
 use crate::file_system::FileHandle;
@@ -28,9 +26,6 @@ use crate::task::Merged;
 /// Bytes read between two checks of the budget.
 const STEP_BYTES: u64 = 256 << 10;
 
-/// Limit of the expired keys that one run remembers, to turn them into tombstones.
-const EXPIRED_MAX: usize = 10_000;
-
 /// One run of a merge.
 pub(super) struct Run<'a> {
     core: &'a Core,
@@ -39,13 +34,11 @@ pub(super) struct Run<'a> {
     reach: u64,
     /// The version up to which each partition is clean, as at the beginning of the run; by partition.
     clean: Vec<Version>,
-    now_ms: u64,
     output: Option<Output>,
     dropped: Dropped<'a>,
     replaced: ReplacedRecords<'a>,
     merged: Merged,
     input_records: u64,
-    expired: Vec<(Vec<u8>, Version)>,
     bytes_done: u64,
     /// Bytes that were copied since the last wait for the budget.
     bytes_unbooked: u64,
@@ -59,13 +52,11 @@ impl<'a> Run<'a> {
             inputs,
             reach: reach_of_others(core, inputs),
             clean: all_partitions().map(clean_up_to).collect(),
-            now_ms: now_ms(),
             output: None,
             dropped: Dropped::new(core),
             replaced: ReplacedRecords::new(core),
             merged: Merged::default(),
             input_records: 0,
-            expired: Vec::new(),
             bytes_done: 0,
             bytes_unbooked: 0,
         }
@@ -103,7 +94,6 @@ impl<'a> Run<'a> {
         self.merged.files = gone.len() as u64;
         self.merged.bytes_freed = freed.saturating_sub(self.merged.bytes_freed);
         records.fetch_sub(self.input_records, Ordering::Relaxed);
-        self.bury_expired();
         Ok(())
     }
 
@@ -193,12 +183,6 @@ impl<'a> Run<'a> {
             self.dropped.take(record, bound);
             return Ok(());
         }
-        let expiry_ms = record.header.expiry_ms;
-        let is_expired = bound.is_none() && expiry_ms != 0 && expiry_ms <= self.now_ms;
-        if is_expired && !self.core.replicated && self.expired.len() < EXPIRED_MAX {
-            // Copied nevertheless: the record becomes dead when its tombstone is published.
-            self.expired.push((record.key.to_vec(), record.header.version));
-        }
         let len = record.header.record_len();
         if self.output.as_ref().is_some_and(|output| !output.has_room(len, space::output_limit(self.core))) {
             self.complete_output()?;
@@ -279,19 +263,6 @@ impl<'a> Run<'a> {
             for tombstone in keydir.tombstones_in(partition, is_gone) {
                 let dropped = keydir.remove_tombstone(partition, &tombstone);
                 self.merged.tombstones_dropped += u64::from(dropped);
-            }
-        }
-    }
-
-    /// Turns the expired records that the run found into tombstones, unless they have changed.
-    fn bury_expired(&mut self) {
-        for (key, version) in std::mem::take(&mut self.expired) {
-            match bury_expired(self.core, &key, version) {
-                Ok(buried) => self.merged.records_expired += u64::from(buried),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot delete expired records; the next merge retries");
-                    return;
-                }
             }
         }
     }

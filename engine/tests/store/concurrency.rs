@@ -230,7 +230,7 @@ fn engine_may_be_dropped_in_a_callback() {
 #[test]
 fn expired_key_reads_as_absent_and_its_record_is_kept() {
     let directory = fast_directory();
-    let engine = open(&small(directory.path(), SyncPolicy::Never));
+    let engine = open(&Options { background: false, ..small(directory.path(), SyncPolicy::Never) });
     engine.put_with_expiry(b"past", b"value", 1).unwrap();
     engine.put_with_expiry(b"future", b"value", u64::MAX).unwrap();
     assert!(!engine.contains(b"past").unwrap() && engine.contains(b"future").unwrap());

@@ -136,7 +136,7 @@ fn conditional_write_is_made_only_if_the_version_is_the_expected_one() {
 #[test]
 fn expired_key_is_absent_to_conditions_too() {
     let directory = fast_directory();
-    let engine = open(&small(directory.path(), SyncPolicy::Never));
+    let engine = open(&Options { background: false, ..small(directory.path(), SyncPolicy::Never) });
     engine.put_with_expiry(b"key", b"value", 1).unwrap();
     let version = engine.read(b"key").unwrap().unwrap().version;
     assert_eq!(engine.get_with_version(b"key").unwrap(), None);

@@ -155,7 +155,7 @@ fn keys_present_throughout_are_met_once_in_order_while_others_come_and_go_and_me
 #[test]
 fn expired_keys_are_skipped_by_a_scan_and_reported_by_a_page() {
     let directory = fast_directory();
-    let engine = open(&ordered(directory.path()));
+    let engine = open(&Options { background: false, ..ordered(directory.path()) });
     engine.put(b"a", b"for ever").unwrap();
     engine.put_with_expiry(b"b", b"long ago", 1000).unwrap();
     engine.put_with_expiry(b"c", b"in 2200", 7_258_118_400_000).unwrap();
