@@ -6,7 +6,6 @@
 //! redirections (`router`). `caskctl store` reads files instead. Only the history of
 //! `shell` is kept between runs.
 
-mod advice;
 mod args;
 mod command;
 mod waiting;
@@ -19,8 +18,8 @@ use caskade_api::manual;
 use caskade_client::collected::Collected;
 use caskade_client::target::TargetArgs;
 use caskade_transfer::{
-    backup, client, clock, collections, delay, exit, export, import, members, output, partitions, platform,
-    router, store, undo, watch,
+    advice, backup, client, clock, collections, delay, exit, export, import, members, output, partitions,
+    platform, router, store, undo, watch,
 };
 use clap::CommandFactory as _;
 

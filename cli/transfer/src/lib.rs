@@ -5,6 +5,7 @@
 //! simulator runs [`moves`] and the standby unchanged.
 #![doc(hidden)]
 
+pub mod advice;
 pub mod args;
 pub mod backup;
 pub mod bugs;

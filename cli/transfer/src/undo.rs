@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use caskade_api::databases::{DATABASES_MAX, Databases};
+use caskade_api::{advice, escape};
+use caskade_client::units::date_and_time;
 use caskade_engine::Record;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::{Partition, all_partitions, slot_of};
@@ -22,7 +24,7 @@ use caskade_engine::spaces::Database;
 use redis::cmd;
 
 pub use self::key::{history, restore_key, stored_key};
-use self::outcome::{Undone, has_expired, known_since};
+use self::outcome::{MOVES_ON, Undone, has_expired, known_since};
 use crate::args::{UndoArgs, time_with_zone};
 use crate::client::{Addr, Client, ClientError};
 use crate::collections::names::Key;
@@ -294,6 +296,23 @@ fn check_unmoved(databases: &Databases, only: Option<Database>, time_ms: u64) ->
     )
 }
 
+/// Returns the command that executes a plan. Its time is absolute, because a time ago moves on while the user
+/// reads the plan.
+fn command_of(args: &UndoArgs, database: Option<Database>, after_ms: u64) -> String {
+    let bytes = args.prefix.as_encoded_bytes();
+    let prefix = match escape::line(bytes) {
+        text if text.as_bytes() == bytes => advice::quoted(&text),
+        _ => format!("$'{}'", bytes.escape_ascii()),
+    };
+    format!(
+        "{}{}restore --prefix={prefix} --at '{}Z'{} --yes",
+        crate::advice::caskctl(),
+        database.map(|number| format!("--db {number} ")).unwrap_or_default(),
+        date_and_time(after_ms),
+        if args.incomplete { " --incomplete" } else { "" }
+    )
+}
+
 /// Runs `restore`.
 pub async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);
@@ -333,7 +352,17 @@ pub async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> anyhow::R
     undone.swapped_ms = Some(databases.swapped_ms).filter(|swapped_ms| *swapped_ms > after_ms);
     undone.unsettled = unsettled;
     let only = addr.database().map(|number| format!("in database {number} only: ")).unwrap_or_default();
-    out.either(&(only + &undone.text(args.yes, after_ms)), &undone.json(args.yes, after_ms))?;
+    let (mut text, mut json) = (only + &undone.text(args.yes, after_ms), undone.json(args.yes, after_ms));
+    // At an absolute time, no change is the success of a repeated restore.
+    let has_missed = args.yes && undone.changes_nothing() && args.at.is_relative();
+    if has_missed {
+        text.push_str(&format!("\n{MOVES_ON}"));
+    } else if !args.yes && !undone.changes_nothing() {
+        let command = command_of(&args, addr.database(), after_ms);
+        text.push_str(&format!("\nnothing was changed; this command executes the plan:\n{command}"));
+        json["command"] = command.into();
+    }
+    out.either(&text, &json)?;
     // A plan leaves nothing out yet: clients may have stopped when it is executed.
-    Ok(Exit::yes(if args.yes { undone.is_whole() } else { undone.is_known() }))
+    Ok(Exit::yes(if args.yes { undone.is_whole() && !has_missed } else { undone.is_known() }))
 }

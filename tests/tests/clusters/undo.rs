@@ -152,3 +152,49 @@ fn plan_of_an_undo_counts_the_pages_of_a_collection() {
         Ok(())
     });
 }
+
+#[test]
+fn plan_prints_a_command_that_works_later_and_a_time_ago_that_changes_nothing_is_no_success() {
+    with_cluster(Builder::new(1).variable("CASKADE_HISTORY_KEEP_S", "3600"), LIMIT, async |cluster| {
+        let mut client = Client::connect(&cluster.node(0)?.addr()).await?;
+        let (prefix, key) = ("-it's a:", "-it's a:1");
+        client.ask::<()>(cmd("SELECT").arg(3)).await?;
+        client.set(key, "apple").await?;
+        let at = now(&mut client).await?;
+        client.ask::<()>(&cmd("FLUSHALL")).await?;
+        let restore = ["--db", "3", "restore", &format!("--prefix={prefix}"), "--at"];
+        let plan = answer(cluster, &[&restore[..], &[&at]].concat()).await?;
+        let command = plan["command"].as_str().context("no command")?;
+        ensure!(command.contains(&format!("--at '{at}Z'")), "{command}");
+
+        now(&mut client).await?;
+        for words in [[&restore[..], &["1ms", "--yes"]].concat(), vec!["key", "restore", "k", "--at", "1ms"]]
+        {
+            let mut missed = Command::new(binary("caskctl")?);
+            missed.args(["--addr", &cluster.node(0)?.addr()]).args(words);
+            let missed = run_for(missed, LIMIT).await?;
+            ensure!(missed.code == Some(1) && missed.stdout.contains("choose an earlier time"), "{missed:?}");
+        }
+        for report in ["1 created again", "nothing to restore"] {
+            let mut shell = tools::Tool::shell("sh", &[])?.command();
+            shell.args(["-c", &command.replacen("caskctl", "\"$0\"", 1)]).arg(binary("caskctl")?);
+            let done = run_for(shell, LIMIT).await?.success()?;
+            ensure!(done.contains(report), "{done}");
+            ensure!(client.get(key).await?.as_deref() == Some("apple"));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn one_key_is_not_set_back_to_a_time_before_a_swap() {
+    with_cluster(Builder::new(1).variable("CASKADE_HISTORY_KEEP_S", "3600"), LIMIT, async |cluster| {
+        let mut client = Client::connect(&cluster.node(0)?.addr()).await?;
+        client.set("k", "one").await?;
+        let at = now(&mut client).await?;
+        client.ask::<()>(cmd("SWAPDB").arg(0).arg(1)).await?;
+        let refused = caskctl(cluster, &["key", "restore", "k", "--at", &at]).await?.refusal()?;
+        ensure!(refused.contains("databases were swapped"), "{refused}");
+        Ok(())
+    });
+}

@@ -43,6 +43,11 @@ impl Moment {
         self.resolve_in(now_ms, &TimeZone::system())
     }
 
+    /// Returns whether it is a time ago, which names a later time in each run of a command.
+    pub fn is_relative(self) -> bool {
+        matches!(self, Self::Ago { .. })
+    }
+
     fn resolve_in(self, now_ms: u64, local: &TimeZone) -> anyhow::Result<u64> {
         match self {
             Self::Ago { ms, is_exact: true } => Ok(now_ms.saturating_sub(ms)),

@@ -18,7 +18,7 @@ use caskade_kv::paged;
 use serde_json::json;
 
 use super::collections;
-use super::outcome::{HOW_TO_KEEP, has_expired, known_since};
+use super::outcome::{HOW_TO_KEEP, MOVES_ON, has_expired, known_since};
 use crate::args::{Moment, time_with_zone};
 use crate::client::{Addr, Client, ClientError};
 use crate::collections::names::Key;
@@ -163,6 +163,14 @@ pub async fn restore_key(addr: &Addr, key: &OsStr, at: Moment, out: &mut Output)
     };
     let databases = Client::connect(addr).await?.databases().await?;
     super::check_unmoved(&databases, Some(addr.database().unwrap_or(0)), time_ms)?;
+    // The switch of another database's move counts as a swap, too.
+    ensure!(
+        databases.swapped_ms <= time_ms
+            || databases.moved_after(databases.swapped_ms - 1, |_| true).is_some(),
+        "databases were swapped at {}, so the key may have been in another one; nothing was changed; choose \
+         a later time, or a version of `caskctl key history`",
+        time_with_zone(databases.swapped_ms)
+    );
     let missing = "an acknowledged transaction may be missing in the history; nothing was changed; retry";
     wait_for_key(addr, key).await.context(missing)?;
     let versions = Versions::read(&mut copies, &stored).await?;
@@ -186,8 +194,10 @@ pub async fn restore_key(addr: &Addr, key: &OsStr, at: Moment, out: &mut Output)
         Then::Same | Then::Unknown(_) => {}
     }
     let version = versions.newest().filter(|newest| !newest.is_deletion).map(|newest| newest.version);
-    out.either(&format!("unchanged: the key is as it was{echo}"), &json!({ "restored_version": version }))?;
-    Ok(Exit::Done)
+    let advice = if at.is_relative() { format!("\n{MOVES_ON}") } else { String::new() };
+    let text = format!("unchanged: the key is as it was{echo}{advice}");
+    out.either(&text, &json!({ "restored_version": version }))?;
+    Ok(Exit::yes(!at.is_relative()))
 }
 
 /// Writes a former record, and reports that; `echo` ends the text.

@@ -13,6 +13,10 @@ use crate::output::count;
 pub(super) const HOW_TO_KEEP: &str =
     "to keep the history from now on: caskctl config set history_keep_s 86400 --all";
 
+/// The remedy where a restore to a time ago has changed nothing.
+pub(super) const MOVES_ON: &str =
+    "a time ago moves on, and may lie after the change that you want to undo; choose an earlier time";
+
 pub(super) fn has_expired(record: &Record, now_ms: u64) -> bool {
     record.value.is_some() && record.expiry_ms != 0 && record.expiry_ms <= now_ms
 }
@@ -83,6 +87,11 @@ impl Undone {
         self.incomplete.iter().try_fold(0, |latest_ms, (_, since_ms)| Some(latest_ms.max((*since_ms)?)))
     }
 
+    /// Returns whether no key is written.
+    pub(super) fn changes_nothing(&self) -> bool {
+        self.set_back + self.created + self.deleted == 0
+    }
+
     /// Returns whether no key is left out, apart from those that have expired.
     pub(super) fn is_whole(&self) -> bool {
         self.is_known() && self.overtaken.count == 0
@@ -111,7 +120,12 @@ impl Undone {
         })
     }
 
-    pub(super) fn text(&self, is_done: bool, after_ms: u64) -> String {
+    /// Returns the first lines of the report.
+    fn summary(&self, is_done: bool, after_ms: u64) -> String {
+        let time = time_with_zone(after_ms);
+        if self.changes_nothing() && self.is_whole() && self.expired == 0 {
+            return format!("nothing to restore: no key with this prefix has changed since {time}");
+        }
         let what = match (is_done, self.is_whole()) {
             (true, true) => "restored",
             (true, false) => "restored a part of",
@@ -120,12 +134,15 @@ impl Undone {
         };
         let [set_back, created, deleted, bytes] =
             [self.set_back, self.created, self.deleted, self.bytes].map(count);
-        let mut lines = vec![format!(
-            "{what} the state of {}: {set_back} keys set back, {created} created again, {deleted} deleted; \
-             {bytes} bytes{}",
-            time_with_zone(after_ms),
+        format!(
+            "{what} the state of {time}: {set_back} keys set back, {created} created again, {deleted} \
+             deleted; {bytes} bytes{}",
             self.examples.examples()
-        )];
+        )
+    }
+
+    pub(super) fn text(&self, is_done: bool, after_ms: u64) -> String {
+        let mut lines = vec![self.summary(is_done, after_ms)];
         if self.expired > 0 {
             let expired = count(self.expired);
             lines.push(format!("{expired} keys stay as they are: their time to live has ended since"));
@@ -163,8 +180,8 @@ impl Undone {
         if let Some(reason) = &self.unsettled {
             lines.push(format!("acknowledged transactions may be missing in the history: {reason}"));
         }
-        if !is_done {
-            lines.push("nothing was changed; --yes executes the plan".to_owned());
+        if self.changes_nothing() {
+            lines.push("nothing was changed".to_owned());
         }
         lines.join("\n")
     }

@@ -9,13 +9,18 @@ use caskade_api::escape;
 const WITH_VALUE: [&str; 6] = ["--addr", "--profile", "--user", "--cacert", "--cert", "--key"];
 
 /// Returns a remedy whose commands of `caskctl` have the connection flags of this process.
-pub(crate) fn for_this_cluster(remedy: &str) -> String {
+pub fn for_this_cluster(remedy: &str) -> String {
+    remedy.replace("`caskctl ", &format!("`{}", caskctl()))
+}
+
+/// Returns the name of this program and the connection flags of this process, each followed by a blank.
+pub(crate) fn caskctl() -> String {
     let line = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-    remedy.replace("`caskctl ", &format!("`caskctl {}", connection_flags(line)))
+    format!("caskctl {}", connection_flags(line))
 }
 
 /// Returns the steps of a remedy as indented lines.
-pub(crate) fn indented(remedy: &str) -> String {
+pub fn indented(remedy: &str) -> String {
     format!("  {}", remedy.replace('\n', "\n  "))
 }
 
