@@ -40,8 +40,11 @@ pub enum BackupCommand {
     /// Write the keys of a backup into a running cluster, which may have other nodes and other keys; then
     /// compare them with the backup. With --db, only the keys of that database.
     ///
-    /// Exit codes: 0 the cluster has all keys of the backup with the same values, 1 some differ, or are
-    /// missing from a damaged backup. With --dry-run, keys that differ are no failure.
+    /// A new cluster also gets the users, functions, shared settings and limits of a whole backup. A cluster
+    /// that is in use keeps its own, and is compared with them.
+    ///
+    /// Exit codes: 0 the cluster has all of the backup with the same contents, 1 some parts differ, or are
+    /// missing from the backup. With --dry-run, parts that differ are no failure.
     #[command(after_help = examples!(
         "backup restore /backup/shop",
         "backup restore /backup/shop 7 --prefix cart: --replace"
@@ -172,6 +175,10 @@ pub struct CreateArgs {
     /// Remove older backups afterwards, so that this many remain.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
+    /// Accept that the backup lacks the users, functions and settings that its user may not read. Without
+    /// this, the exit code is then 1.
+    #[arg(long)]
+    pub keys_only: bool,
     #[command(flatten)]
     pub rate: RateOption,
 }
@@ -197,16 +204,21 @@ pub struct RestoreArgs {
     /// refused.
     #[arg(long)]
     pub damaged: bool,
-    /// Restore the users too, after everything else. Users that the backup lacks stay.
+    /// Restore the users, after everything else: also into a cluster that is in use, and with a selection of
+    /// keys. Users that the backup lacks stay.
     #[arg(long)]
     pub users: bool,
-    /// Restore the libraries of functions too.
+    /// Restore the libraries of functions in the same cases.
     #[arg(long)]
     pub functions: bool,
-    /// Restore the settings that all nodes share too, and the limits of databases.
+    /// Restore the settings that all nodes share, and the limits of databases, in the same cases.
     #[arg(long)]
     pub settings: bool,
-    /// Overwrite keys, users, libraries and settings that exist. Without this, they stay as they are.
+    /// Neither restore nor compare users, functions and settings, except those that a flag names.
+    #[arg(long)]
+    pub keys_only: bool,
+    /// Overwrite keys that exist, and the users, libraries and settings that a flag names. Without this, they
+    /// stay as they are.
     #[arg(long)]
     pub replace: bool,
     /// Only compare: print how many keys would be written.

@@ -2,6 +2,7 @@
 //! and its report.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use anyhow::ensure;
 use caskade_api::Status;
@@ -16,6 +17,7 @@ use serde_json::{Map, Value, json};
 use super::description::{Description, FORMAT, FORMAT_WITH_TYPES, PartitionState};
 use super::setup;
 use super::trees::Broken;
+use crate::args::CreateArgs;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
 use crate::collections::names::are_alike;
@@ -138,8 +140,8 @@ impl Begun {
 /// Records the time of a complete backup in the cluster, and prints the result.
 pub(super) async fn finish(
     addr: &Addr,
-    number: u32,
-    description: &Description,
+    args: &CreateArgs,
+    (number, description): (u32, &Description),
     copied: Copied,
     removed: &[u32],
     out: &mut Output,
@@ -149,8 +151,10 @@ pub(super) async fn finish(
         let advice = if error.to_string().contains("NOPERM") { "; allow the user +cask.backup" } else { "" };
         warn(&format!("cannot record the time of this backup in the cluster: {error}{advice}"));
     }
-    setup::omissions(&description.setup).for_each(|omission| warn(&omission));
-    print(number, description, copied, removed, out)
+    print(number, description, copied, removed, out)?;
+    let omissions = Vec::from_iter(setup::omissions(&description.setup).filter(|_| !args.keys_only));
+    omissions.iter().for_each(|omission| warn(&format!("{omission}, or accept that with --keys-only")));
+    Ok(Exit::yes(omissions.is_empty()))
 }
 
 /// Prints the result of a backup that has all keys of the cluster, of which some collections are damaged. It
@@ -177,7 +181,7 @@ fn print(
     sums: Copied,
     removed: &[u32],
     out: &mut Output,
-) -> anyhow::Result<Exit> {
+) -> io::Result<()> {
     let took_ms = description.ended_ms.saturating_sub(description.began_ms);
     let mut text = format!(
         "backup {number}: {} keys, {}; {} new records, {} copied in {:.1} s",
@@ -209,8 +213,7 @@ fn print(
         "removed": removed,
     });
     out.either(&text, &json)?;
-    out.flush()?;
-    Ok(Exit::Done)
+    out.flush()
 }
 
 /// Records the time of a backup in the cluster.

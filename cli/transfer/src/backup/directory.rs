@@ -83,7 +83,7 @@ async fn create(addr: &Addr, path: &Path, args: &CreateArgs, out: &mut Output) -
     }
     let removed = block_in_place(|| args.keep.map_or(Ok(Vec::new()), |keep| purge(&folder, keep as usize)));
     let removed = removed.with_context(|| format!("backup {number} is complete, but older ones stay"))?;
-    create::finish(addr, number, &description, copied, &removed, out).await
+    create::finish(addr, args, (number, &description), copied, &removed, out).await
 }
 
 /// Makes a backup of the newest records, and checks it. Returns its number or, inside `Ok`, the damage for

@@ -150,7 +150,7 @@ async fn create(
         Err(error) if error.is::<NewIsDamaged>() => return Err(error),
         Err(error) => Purged::failed(error),
     };
-    let exit = create::finish(addr, number, &description, copied, &purged.backups, out).await?;
+    let exit = create::finish(addr, args, (number, &description), copied, &purged.backups, out).await?;
     purged.notes.iter().for_each(|note| warn(note));
     let failed = format!("backup {number} is complete, but older ones are not removed");
     purged.failure.map_or(Ok(exit), |error| Err(error.context(failed)))

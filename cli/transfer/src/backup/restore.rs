@@ -4,6 +4,7 @@
 //! any nodes, and clients may use it meanwhile. An interrupted restore can be repeated.
 
 mod comparing;
+mod parts;
 mod spool;
 mod wanted;
 mod writing;
@@ -16,11 +17,11 @@ use caskade_client::units;
 use serde_json::json;
 
 use self::comparing::compare_all;
+use self::parts::Parts;
 use self::wanted::Wanted;
 use self::writing::{Written, write_all};
 use super::description::Description;
 use super::records::Records;
-use super::setup;
 use super::trees::Broken;
 use crate::args::RestoreArgs;
 use crate::client::{Addr, Client};
@@ -49,7 +50,7 @@ pub(super) async fn run(
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
     let Opened { number, description, records, mut missing, mut notes } = backup;
-    let mut setup = setup::Restore::plan(addr, &description.setup, args).await?;
+    let mut setup = Parts::plan(addr, description, args).await?;
     // Any other backup has passed this check.
     let broken = args.damaged.then(|| block_in_place(|| Broken::find(&*records, description)));
     let broken = broken.transpose()?.unwrap_or_default();
@@ -74,7 +75,7 @@ pub(super) async fn run(
     let databases = Client::connect(addr).await?.databases().await?;
     let by_sums = wanted.is_whole_backup() && are_alike(&databases, &description.databases);
     let compared = compare_all(addr, wanted, by_sums).await?;
-    setup.run(addr).await?;
+    setup.run(addr, &compared).await?;
     let mut json = json!({
         "number": number,
         "written": written.keys,

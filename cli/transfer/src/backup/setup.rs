@@ -1,12 +1,12 @@
 //! The setup of a cluster in the description of a backup, and its restore: users, libraries of functions,
 //! shared settings and the limits of databases.
 //!
-//! A restore changes nothing before it has read every requested part. It removes nothing that the backup
-//! lacks. Like a key, an item that the cluster has with another content stays, unless it is to be replaced.
+//! A restore removes nothing that the backup lacks. Like a key, an item that the cluster has with another
+//! content stays, unless it is to be replaced.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use caskade_api::capacity::DatabaseLimit;
 use caskade_api::sorting::IndexSort;
 use caskade_api::{SettingValue, Status};
@@ -14,7 +14,6 @@ use caskade_client::slots;
 use redis::{Cmd, cmd};
 use serde_json::{Map, Value, json};
 
-use crate::args::RestoreArgs;
 use crate::client::{Addr, Client, ClientError};
 use crate::members;
 use crate::output::json_of;
@@ -29,9 +28,9 @@ const ANSWERED: [(&str, &[&str]); 4] = [
     ("ring", &["CLUSTER", "NODES"]),
 ];
 /// The part with the settings that all nodes share.
-const SHARED: &str = "shared_settings";
+pub(super) const SHARED: &str = "shared_settings";
 /// The part with the limits of databases. A backup of a cluster without any lacks it.
-const LIMITS: &str = "limits";
+pub(super) const LIMITS: &str = "limits";
 /// The settings that nodes of release 8164da6 can share. Its backups have their values, not their sources.
 const SHAREABLE_IN_8164DA6: [&str; 8] = [
     "history_bytes",
@@ -47,7 +46,7 @@ const SHAREABLE_IN_8164DA6: [&str; 8] = [
 const NEW_DEFAULT_USER: &[u8] = b"user default on nopass ~* &* +@all";
 
 /// Contents by name: the line of a user, the code of a library, or the value of a setting.
-type Items = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(super) type Items = BTreeMap<Vec<u8>, Vec<u8>>;
 /// Name and content of each item, in a form that JSON can hold.
 pub(crate) type Saved = Vec<(Vec<u8>, Vec<u8>)>;
 type Settings = BTreeMap<String, SettingValue>;
@@ -119,7 +118,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::Settings => "settings",
             Self::Limits => LIMITS,
@@ -145,13 +144,33 @@ impl Part {
     }
 
     /// Returns the items of this part in the setup of a backup.
-    fn of(self, setup: &Map<String, Value>) -> anyhow::Result<Items> {
+    pub(super) fn of(self, setup: &Map<String, Value>) -> anyhow::Result<Items> {
         let shared = setup.get(SHARED).filter(|_| self == Self::Settings);
         let part = shared.or_else(|| setup.get(self.name())).context("its description has no such part")?;
         if let Some(error) = part["error"].as_str() {
             bail!("the node refused them to the user who made it ({error})");
         }
         self.items(part).context("its description has them in an unknown form")
+    }
+
+    /// Returns the items like [`Part::of`], without those that every new cluster has.
+    pub(super) fn defined_in(self, setup: &Map<String, Value>) -> anyhow::Result<Items> {
+        let mut items = self.of(setup)?;
+        items.retain(|_, content| !self.is_same(content, NEW_DEFAULT_USER));
+        Ok(items)
+    }
+
+    /// Returns the names of the items that a cluster lacks, or has with another content.
+    pub(super) async fn compare(
+        self,
+        client: &mut Client,
+        items: &Items,
+    ) -> Result<Vec<String>, ClientError> {
+        let present = self.present(client).await?;
+        let is_equal =
+            |name, content| present.get(name).is_some_and(|(there, _)| self.is_same(there, content));
+        let different = items.iter().filter(|&(name, content)| !is_equal(name, content));
+        Ok(different.map(|(name, _)| name.escape_ascii().to_string()).collect())
     }
 
     /// Returns the items in an answer that [`json_of`] has converted.
@@ -244,94 +263,17 @@ fn bytes(value: &Value) -> Option<Vec<u8>> {
     hex::decode(hex).ok()
 }
 
-/// The requested parts of a backup's setup, and what their restore has done.
-pub(super) struct Restore {
-    parts: Vec<(Part, Items, Outcome)>,
-    replace: bool,
-    dry_run: bool,
-}
-
 /// Result for one part.
 #[derive(Default)]
-struct Outcome {
+pub(super) struct Outcome {
     /// Items that were written, or that a restore would write.
-    written: usize,
+    pub(super) written: usize,
     /// Names of the items that the cluster has with another content at the end.
-    different: Vec<String>,
-}
-
-impl Restore {
-    /// Reads the requested parts, and checks that the cluster shows them to this user.
-    ///
-    /// # Errors
-    /// A part cannot be restored. Nothing was written.
-    pub(super) async fn plan(
-        addr: &Addr,
-        setup: &Map<String, Value>,
-        args: &RestoreArgs,
-    ) -> anyhow::Result<Self> {
-        let requested = [
-            (args.settings, Part::Settings),
-            (args.settings && setup.contains_key(LIMITS), Part::Limits),
-            (args.functions, Part::Functions),
-            (args.users, Part::Users),
-        ];
-        let mut parts = Vec::new();
-        for part in requested.into_iter().filter_map(|(is_requested, part)| is_requested.then_some(part)) {
-            let read = async {
-                let (items, mut client) = (part.of(setup)?, Client::connect(addr).await?);
-                part.present(&mut client).await?;
-                if part == Part::Users {
-                    let file: Vec<String> = client.ask(cmd("CONFIG").arg("GET").arg("aclfile")).await?;
-                    let file = file.get(1).map_or("", String::as_str);
-                    ensure!(file.is_empty(), "{addr} has its users in the file {file}; copy them there");
-                }
-                Ok(items)
-            };
-            let name = part.name();
-            let failed = || format!("cannot restore the {name} of the backup; nothing was written");
-            parts.push((part, read.await.with_context(failed)?, Outcome::default()));
-        }
-        Ok(Self { parts, replace: args.replace, dry_run: args.dry_run })
-    }
-
-    /// Writes and compares the parts. Call it last: the users may lock this program out.
-    pub(super) async fn run(&mut self, addr: &Addr) -> anyhow::Result<()> {
-        for (part, items, outcome) in &mut self.parts {
-            let done = restore(addr, *part, items, (self.replace, self.dry_run)).await;
-            *outcome = done.with_context(|| {
-                format!("the keys are restored, but not all {}; repeat the command to continue", part.name())
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Returns whether the cluster has every item with the content of the backup.
-    pub(super) fn is_equal(&self) -> bool {
-        self.parts.iter().all(|(_, _, outcome)| outcome.different.is_empty())
-    }
-
-    /// Adds the result to the lines and the fields of a report.
-    pub(super) fn add_to(&self, text: &mut String, json: &mut Value) {
-        let verb = if self.dry_run { "would write" } else { "wrote" };
-        for (part, items, Outcome { written, different }) in &self.parts {
-            text.push_str(&format!("\n{}: {verb} {written} of {}", part.name(), items.len()));
-            if !different.is_empty() {
-                let advice = match part {
-                    Part::Settings if self.replace => "a setting of the node itself has precedence",
-                    _ if self.replace => "the cluster has changed them",
-                    _ => "--replace overwrites them, and keys that exist",
-                };
-                text.push_str(&format!("; not equal: {}; {advice}", different.join(", ")));
-            }
-            let field = if self.dry_run { "would_write" } else { "written" };
-            json[part.name()] = json!({ "total": items.len(), field: written, "different": different });
-        }
-    }
+    pub(super) different: Vec<String>,
 }
 
 /// Writes the items of one part on one connection, and compares them.
-async fn restore(
+pub(super) async fn restore(
     addr: &Addr,
     part: Part,
     items: &Items,

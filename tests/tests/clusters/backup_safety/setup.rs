@@ -1,4 +1,4 @@
-//! `backup restore` brings back users, functions and shared settings on request.
+//! `backup restore` brings back users, functions and shared settings, or names those that it leaves out.
 
 use anyhow::{Result, ensure};
 use caskade_tests::{Builder, Client, with_cluster};
@@ -29,7 +29,8 @@ async fn back_up(desk: &Desk, client: &mut Client) -> Result<()> {
         call(client, words).await?;
     }
     desk.backup("create b --user root --pass secret", 0).await?;
-    desk.backup("create refused --user weak --pass weak", 0).await?;
+    desk.backup("create refused --user weak --pass weak", 1).await?;
+    desk.backup("create refused --user weak --pass weak --keys-only", 0).await?;
     desk.copy("b", "old")?;
     desk.describe_as_8164da6("old/1.json", |_| {})
 }
@@ -79,5 +80,55 @@ fn restore_asks_for_a_sync_and_warns_if_its_user_may_not() {
             ensure!(client.get("a").await?.is_some());
         }
         Ok(())
+    });
+}
+
+#[test]
+fn new_cluster_gets_the_whole_setup_without_a_flag() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let (desk, node) = (Desk::at(cluster)?, cluster.node_mut(0)?);
+        let mut client = node.client().await?;
+        call(&mut client, "CASK.DATABASES LIMIT 1 1048576 allkeys-lru").await?;
+        back_up(&desk, &mut client).await?;
+        node.kill9()?;
+        std::fs::remove_dir_all(node.data_dir())?;
+        node.restart().await?;
+        let parts = ["users", "functions", "settings", "limits"];
+        for flag in ["--keys-only", "--prefix a", "--match a", "--db 0"] {
+            let keys = desk.backup(&format!("restore b {flag}"), 0).await?;
+            ensure!(parts.iter().all(|part| keys[part].is_null()), "{flag}: {keys}");
+        }
+        // A cluster with keys of its own is in use.
+        let mut client = node.client().await?;
+        client.set("own", "1").await?;
+        let kept = desk.backup("restore b", 1).await?;
+        ensure!(parts.iter().all(|part| kept[part]["written"] == 0), "{kept}");
+        ensure!(kept["functions"]["different"] == json!(["shop"]), "{kept}");
+        let lacking = desk.backup("restore refused", 1).await?;
+        ensure!(lacking["users"]["error"].is_string(), "{lacking}");
+
+        call(&mut client, "DEL own a").await?;
+        let all = desk.backup("restore b", 0).await?;
+        ensure!(parts.map(|part| all[part]["written"].clone()) == [4, 1, 1, 1], "{all}");
+        ensure!(desk.run("--user root --pass secret call FCALL answer 0").await?.success()?.trim() == "42");
+        desk.refused("get a", "NOAUTH").await
+    });
+}
+
+#[test]
+fn restore_into_the_same_cluster_brings_back_no_deleted_user_and_no_former_password() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let (desk, mut client) = (Desk::at(cluster)?, cluster.node(0)?.client().await?);
+        back_up(&desk, &mut client).await?;
+        let restore = "restore b --replace --user root --pass secret";
+        desk.backup(restore, 0).await?;
+        for words in ["ACL DELUSER weak", "ACL SETUSER shop resetpass >other", "FLUSHALL"] {
+            call(&mut client, words).await?;
+        }
+        let kept = desk.backup(restore, 1).await?;
+        ensure!(kept["written"] == 1 && kept["users"]["different"] == json!(["shop", "weak"]), "{kept}");
+        desk.refused("--user weak --pass weak get a", "WRONGPASS").await?;
+        desk.refused("--user shop --pass cart get cart:1", "WRONGPASS").await?;
+        desk.backup(&format!("{restore} --keys-only"), 0).await.map(drop)
     });
 }

@@ -80,7 +80,7 @@ fn reader_makes_a_backup_and_changes_nothing_through_any_port() {
             caskctl(cluster, &[&["--user", "reader", "--pass", "p"], args].concat()).await
         };
         let made = as_reader(&["backup", "create", &backup("first")]).await?;
-        ensure!(made.code == Some(0) && made.stderr.contains("cannot record"), "{made:?}");
+        ensure!(made.code == Some(1) && made.stderr.contains("cannot record"), "{made:?}");
         for omitted in ["not the users", "not the functions", "not the shared settings"] {
             ensure!(made.stderr.contains(omitted), "{made:?}");
         }
@@ -92,7 +92,7 @@ fn reader_makes_a_backup_and_changes_nothing_through_any_port() {
         ask(&mut admin, "ACL SETUSER reader +cask.backup +cask.task|report").await?;
         ask(&mut reader, "CASK.TASK REPORT backup u 1 2").await?;
         ensure!(ask(&mut reader, "CASK.TASK CANCEL t").await.is_err());
-        as_reader(&["backup", "create", &backup("second")]).await?.success()?;
+        as_reader(&["backup", "create", &backup("second"), "--keys-only"]).await?.success()?;
         ensure!(ask(&mut reader, "CASK.BACKUP").await? != Value::Int(0));
 
         http_only_reads(cluster).await?;
