@@ -24,7 +24,8 @@ pub struct ExportArgs {
     /// Export only keys that begin with this text.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub prefix: OsString,
-    /// Read the store in the data directory of a stopped node, instead of a running cluster.
+    /// Read the store in the data directory of a stopped node, instead of a running cluster. Exit code 1: it
+    /// is damaged, or other nodes may have further keys.
     #[arg(long, value_name = "DIR")]
     pub store: Option<PathBuf>,
     /// Write the cells of CSV byte for byte. Without this, a cell that a spreadsheet would evaluate as a
@@ -97,6 +98,9 @@ pub struct ImportArgs {
     /// still write.
     #[arg(long, requires = "follow", conflicts_with_all = OF_PASSES)]
     pub finish: bool,
+    /// Finish although a replica has left the source. If it was promoted, the cluster lacks its writes.
+    #[arg(long, requires = "finish", conflicts_with_all = OF_PASSES)]
+    pub accept_loss: bool,
     /// Name under which the source of --follow offers PSYNC.
     #[arg(long, value_name = "NAME", default_value = "PSYNC", requires = "follow")]
     #[arg(conflicts_with_all = OF_PASSES)]
@@ -126,7 +130,7 @@ pub struct UndoArgs {
     /// zone: '2026-01-31 23:59:00+09:00', '2026-01-31 23:59:00[Asia/Tokyo]'.
     #[arg(long, value_name = "TIME", value_parser = parse_past_time)]
     pub at: Moment,
-    /// Execute the plan.
+    /// Execute the plan. If a time ago leads to no change, the exit code is 1.
     #[arg(long)]
     pub yes: bool,
     /// Restore the keys whose past is known, although that of others is not. Those stay as they are, and the

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use caskade_client::target::Address;
+
 use super::{Client, ClientError};
 
 /// The fields of the answer.
@@ -28,6 +30,16 @@ impl Info {
     /// Returns a field; `None` if it is absent, negative or no number.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.text(name).parse().ok()
+    }
+
+    /// Returns the replicas of a primary. Programs such as this one have port 0, and are left out.
+    pub fn replicas(&self) -> impl Iterator<Item = Address> {
+        (0..self.number("connected_slaves").unwrap_or(0)).filter_map(|at| {
+            let fields = self.text(&format!("slave{at}")).split(',');
+            let field = |name| fields.clone().find_map(|field| field.strip_prefix(name));
+            let port = field("port=")?.parse().ok().filter(|port| *port != 0)?;
+            Some(Address { host: field("ip=")?.to_owned(), port })
+        })
     }
 
     /// Returns the size of each database that has keys.

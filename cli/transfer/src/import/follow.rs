@@ -12,14 +12,14 @@ mod source;
 mod spool;
 mod timeline;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
-use caskade_api::Status;
+use caskade_api::{Status, escape};
 use caskade_client::target::TargetArgs;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 use self::link::{Link, Received};
 use self::progress::Progress;
 use self::shadow::{Scope, Shadow, Shard};
-use self::source::{History, SLOTS_MOVE, Source, explain};
+use self::source::{History, Replicas, SLOTS_MOVE, Source, explain};
 use self::timeline::Timeline;
 use super::cluster::Import;
 use super::server;
@@ -69,6 +69,9 @@ struct State {
     slots: u32,
     /// For each shard, a recent point of its history; empty until the first push.
     histories: Vec<History>,
+    /// [`Replicas::known`].
+    #[serde(default)]
+    replicas: BTreeSet<String>,
 }
 
 struct Follower<'a> {
@@ -81,6 +84,7 @@ struct Follower<'a> {
     changes: Changes,
     progress: Progress,
     repairs: Repairs,
+    replicas: Replicas,
     /// The end of the last check.
     checked: Instant,
     /// The last time at which the source did not answer about expiries.
@@ -101,7 +105,7 @@ pub(super) async fn run(
         server: source.to_string(),
         databases: Scope::named(args.database.or(database), target.login.database()).flags(),
         finishes: args.finish,
-        accepts_loss: false,
+        accepts_loss: args.accept_loss,
     };
     let mut follower = match Directory::open(path, job, out).await? {
         ControlFlow::Break(exit) => return Ok(exit),
@@ -116,7 +120,7 @@ async fn follow(follower: &mut Follower<'_>, out: &mut Output) -> anyhow::Result
             follower.round(out).await.or_else(|error| if may_pass(&error) { Ok(()) } else { Err(error) })?;
             continue;
         };
-        let outcome = follower.finish().await;
+        let outcome = follower.finish(request.accepts_loss).await;
         let is_fatal = outcome.as_ref().is_err_and(|error| !may_pass(error));
         let verdict = outcome.unwrap_or_else(|error| Verdict::Failed(format!("{error:#}")));
         if let Some(exit) =
@@ -136,7 +140,7 @@ impl<'a> Follower<'a> {
         let source = Arc::new(inspect(&first, &addr).await?.limited_to(&import.account));
         let Status { cluster_id, protocol, .. } = members::status(&mut Client::connect(&addr).await?).await?;
         let (scope, slots) = (Scope::of(&import.account), source.fingerprint());
-        let new = State { cluster_id, scope, slots, histories: Vec::new() };
+        let new = State { cluster_id, scope, slots, histories: Vec::new(), replicas: BTreeSet::new() };
         let state = directory.state()?.unwrap_or_else(|| new.clone());
         ensure!(
             (&state.cluster_id, state.scope) == (&new.cluster_id, scope),
@@ -150,6 +154,7 @@ impl<'a> Follower<'a> {
             // This spares the source a dump. The check that counts precedes the first push.
             claim(&addr, |database| scope.covers(database), args.delete, true).await?;
         }
+        let replicas = Replicas::watch(&source, state.replicas.clone()).await;
         let mut links = Vec::new();
         for shard in 0..source.shards() {
             let timeline = Timeline::start(&source, shard).await;
@@ -172,6 +177,7 @@ impl<'a> Follower<'a> {
             changes,
             progress,
             repairs: Repairs::default(),
+            replicas,
             checked,
             unanswered: None,
         })
@@ -229,8 +235,9 @@ impl<'a> Follower<'a> {
         }
         let histories =
             Vec::from_iter(self.shadow.shards.iter().filter_map(|it| it.link.lock().history.clone()));
-        if histories != self.state.histories {
-            self.state.histories = histories;
+        let replicas = self.replicas.known();
+        if histories != self.state.histories || replicas != self.state.replicas {
+            (self.state.histories, self.state.replicas) = (histories, replicas);
             self.directory.save(&self.state)?;
         }
         let pushed = push(&self.shadow, &mut self.cluster, &mut self.changes, checks).await?;
@@ -242,7 +249,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Pushes the source's last writes, and checks that both sides are equal and stay so.
-    async fn finish(&mut self) -> anyhow::Result<Verdict> {
+    async fn finish(&mut self, accepts_loss: bool) -> anyhow::Result<Verdict> {
         let primaries = match self.catch_up_with_expiries().await? {
             Ok(primaries) => primaries,
             Err(verdict) => return Ok(verdict),
@@ -264,6 +271,9 @@ impl<'a> Follower<'a> {
                  and repeat --finish"
             )));
         }
+        if let Some(verdict) = self.check_replicas(accepts_loss).await {
+            return Ok(verdict);
+        }
         // Keys and fields have expired meanwhile.
         self.push(false).await?;
         crate::durable::sync_cluster(self.shadow.import.get_mut().router.addr()).await?;
@@ -283,6 +293,24 @@ impl<'a> Follower<'a> {
             format!("finished: the cluster equals the source, with {} keys{but}{omissions}", count(keys)),
             json,
         ))
+    }
+
+    /// Returns the refusal to finish while a replica has left the source, unless the user accepts that.
+    async fn check_replicas(&mut self, accepts_loss: bool) -> Option<Verdict> {
+        let left = match self.replicas.left(&self.shadow.source).await {
+            Ok(left) if left.is_empty() => return None,
+            Ok(left) => escape::line(&left.join(", ")).into_owned(),
+            Err(error) => return Some(Verdict::Failed(format!("{:#}", explain(error)))),
+        };
+        if accepts_loss {
+            let account = &mut self.shadow.import.get_mut().account;
+            account.note(format!("not read: any write to a replica that has left the source: {left}"));
+            return None;
+        }
+        Some(Verdict::Failed(format!(
+            "a replica has left the source: {left}; if it was promoted, the cluster lacks its writes; then \
+             follow that server, and otherwise repeat --finish with --accept-loss"
+        )))
     }
 
     /// Pushes the changes, and returns whether the cluster is equal and no client changes it again.

@@ -72,8 +72,14 @@ pub(super) async fn read(import: &mut Import, source: &Addr) -> anyhow::Result<(
     Ok(())
 }
 
+/// Returns the number of a server's writes since its last dump; `None` if it does not show it.
+async fn writes(client: &mut Client) -> Option<u64> {
+    client.info().await.ok()?.number("rdb_changes_since_last_save")
+}
+
 async fn read_server(import: &mut Import, addr: &Addr) -> Result<(), Failure> {
     let (mut client, first) = (Client::connect(addr).await?, import.account.database);
+    let before = writes(&mut client).await;
     if first != 0 {
         client.ask::<()>(cmd("SELECT").arg(first)).await?;
     }
@@ -96,6 +102,13 @@ async fn read_server(import: &mut Import, addr: &Addr) -> Result<(), Failure> {
         let counted = import.account.kind(Why::ServerDatabase, &format!("any in database {database}"));
         named.iter().for_each(|key| counted.add(key));
         counted.count += keys.saturating_sub(named.len() as u64);
+    }
+    // A dump alone sets the number to 0.
+    if before.zip(writes(&mut client).await).is_some_and(|(before, after)| after != before && after > 0) {
+        let remedy = "for an exact copy use --follow, or stop its writers and repeat with --replace --delete";
+        import
+            .account
+            .note(format!("the source took writes meanwhile, which the cluster may lack; {remedy}"));
     }
     Ok(())
 }

@@ -233,3 +233,27 @@ fn functions_are_imported_and_only_a_whole_import_replaces_them() {
         Ok(())
     });
 }
+
+#[test]
+fn import_in_one_pass_reports_that_its_source_took_writes() {
+    with_node(async |node, _| {
+        let Redis { server, url, .. } = &mut Redis::start("").await?;
+        server.run("SET a 1").await?;
+        // The import reads the key, and then waits for the cluster.
+        node.run("CLIENT PAUSE 200000 WRITE").await?;
+        let meanwhile = async {
+            eventually("the import has begun", LIMIT, async || {
+                ensure!(server.ask::<String>("INFO commandstats").await?.contains("cmdstat_scan"));
+                Ok(())
+            })
+            .await?;
+            server.run("SET b 2").await?;
+            Server::connect(node.addr.clone()).await?.run("CLIENT UNPAUSE").await
+        };
+        let source = [url.as_str()];
+        let (report, ()) = tokio::try_join!(node.import(0, &source), meanwhile)?;
+        ensure!(report["notes"].to_string().contains("took writes meanwhile"), "{report}");
+        ensure!(node.import(0, &source).await?["notes"].to_string() == "[]");
+        Ok(())
+    });
+}

@@ -4,6 +4,7 @@
 //! deletion of a key may arrive after the new shard's copy.
 
 mod failover;
+mod replicas;
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_client::target::Address;
@@ -11,6 +12,7 @@ use caskade_engine::slots::slot_of;
 use serde::{Deserialize, Serialize};
 
 use self::failover::Hellos;
+pub(super) use self::replicas::Replicas;
 use crate::client::info::Info;
 use crate::client::{Addr, Client, ClientError};
 use crate::import::account::Account;

@@ -182,3 +182,38 @@ fn sentinels_lead_to_each_new_primary_and_a_deposed_one_finishes_no_move() {
         node.has("a=1 b=2").await
     });
 }
+
+#[test]
+fn replica_that_has_left_stops_the_finish_until_it_is_the_primary_or_the_user_accepts_that() {
+    with_node(async |node, _| {
+        let first = &mut Redis::start(PROMPT).await?;
+        let second = &mut Redis::start(PROMPT).await?;
+        first.server.run("SET a 1").await?;
+        let mut early = Follower::following(&node.addr, &format!("import {}/0 --db 1", first.url)).await?;
+        join(second, first).await?;
+        let mut late = Follower::following(&node.addr, &format!("import {}/0 --db 2", first.url)).await?;
+        eventually("the replica is noticed", LIMIT, async || {
+            ensure!(state(&early)?["content"]["replicas"][0] == *second.server.addr);
+            Ok(())
+        })
+        .await?;
+        second.server.run("REPLICAOF NO ONE; SET b 2").await?;
+        eventually("the replica has left", LIMIT, async || {
+            ensure!(number(&mut first.server, "connected_slaves:").await? == 2);
+            Ok(())
+        })
+        .await?;
+        let refusal = format!("a replica has left the source: {}", second.server.addr);
+        late.run("--finish", 2, &refusal).await?;
+        // The directory remembers the replica.
+        early.kill9();
+        early.run("--finish", 2, &refusal).await?;
+        let report = early.finish("--accept-loss").await?;
+        ensure!(report["notes"].to_string().contains(&second.server.addr), "{report}");
+
+        join(first, second).await?;
+        late.finish("").await?;
+        node.run("SELECT 2").await?;
+        node.has("a=1 b=2").await
+    });
+}

@@ -99,9 +99,8 @@ impl Source {
 
     /// Fails if sentinels have announced a successor. Returns `false` while their first message may be due.
     async fn check_hellos(&self, primary: &Addr, info: &Info) -> anyhow::Result<bool> {
-        // The successor has left the primary, and the other replicas follow it. This program has port 0.
-        let mut replicas = (0..info.number("connected_slaves").unwrap_or(0)).map(|at| format!("slave{at}"));
-        let is_alone = replicas.all(|replica| info.text(&replica).contains(",port=0,"));
+        // The successor has left the primary, and the other replicas follow it.
+        let is_alone = info.replicas().next().is_none();
         let Some(hello) = self.hellos.newest.lock().clone() else {
             let is_early = self.hellos.since.get().is_none_or(|since| since.elapsed() < HELLO_WAIT);
             return Ok(!(is_early && is_alone && info.number("pubsub_channels") > Some(0)));
@@ -119,7 +118,7 @@ fn is_same(one: &Info, other: &Info) -> bool {
 }
 
 /// Returns whether two addresses are equal, at least after their names are resolved.
-async fn is_same_place(one: &Address, other: &Address) -> bool {
+pub(super) async fn is_same_place(one: &Address, other: &Address) -> bool {
     let resolved = async |address: &Address| {
         let found = tokio::net::lookup_host((address.host.as_str(), address.port)).await;
         found.map(Vec::from_iter).unwrap_or_default()
