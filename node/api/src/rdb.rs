@@ -70,6 +70,14 @@ impl RdbEncoder {
         self.count(out)
     }
 
+    /// Returns the bytes of a library of functions.
+    #[doc(hidden)]
+    pub fn library(&mut self, code: &[u8]) -> Vec<u8> {
+        let mut out = vec![0xf5];
+        put_string(&mut out, code);
+        self.count(out)
+    }
+
     /// Returns the bytes of a key whose value follows in parts, through [`RdbEncoder::count`].
     pub fn key(&mut self, key: &[u8], encoding: u8, expiry_ms: u64) -> Vec<u8> {
         let mut out = Vec::new();

@@ -17,3 +17,5 @@ use caskade_base::{channels, databases, disk, documents, exchange, host, id, mut
 use caskade_cluster::fuzz;
 use caskade_cluster::{cluster, net};
 use caskade_kv as kv;
+#[doc(hidden)]
+pub use partition::stopped;

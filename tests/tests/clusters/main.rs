@@ -107,6 +107,7 @@ mod slow_replica;
 mod small_memory;
 mod sort;
 mod stand_in;
+mod stopped_store;
 mod store_damage;
 mod stray_files;
 mod supervision;

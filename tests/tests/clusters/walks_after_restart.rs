@@ -157,14 +157,17 @@ async fn found_by_walks(
         first_output(addr, &undo),
     )?;
     let records = format!("{directory}/records");
-    let backup = first_output(addr, &["export", "--format", "jsonl", "--store", &records]).await?;
+    let mut command = Command::new(binary("caskctl")?);
+    command.args(["export", "--format", "jsonl", "--store", &records]);
+    let backup = run_for(command, SERVED_MAX).await?;
+    ensure!(backup.code == Some(1) && backup.stderr.contains("lacks the state"), "{}", backup.stderr);
     Ok(vec![
         ("KEYS", all.len()),
         ("DBSIZE", size),
         ("CASK.PREFIX", in_order.len()),
         ("CASK.CHANGES", changed),
         ("metadump", listing.matches("key=").count()),
-        ("backup", backup.lines().count()),
+        ("backup", backup.stdout.lines().count()),
         ("export", export.lines().count()),
         ("restore", field(undo, "deleted")?),
     ])

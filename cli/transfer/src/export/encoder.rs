@@ -16,6 +16,9 @@ use crate::output::{count, json_bytes};
 /// First letters of a formula: those of ASCII, and the wide forms that spreadsheets for East Asia accept.
 const FORMULA: [&str; 8] = ["=", "+", "-", "@", "\u{ff1d}", "\u{ff0b}", "\u{ff0d}", "\u{ff20}"];
 
+/// The first version of RDB that has functions: that of Redis 7.0.
+const FUNCTIONS_VERSION: u16 = 10;
+
 /// Upper bound of the elements of a collection in one line, row or command.
 const PART_ELEMENTS_MAX: usize = 1000;
 /// Bytes of elements after which such a part ends.
@@ -28,6 +31,7 @@ pub(super) type Out<'a> = &'a mut dyn FnMut(Vec<u8>) -> anyhow::Result<()>;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Survey {
     pub(super) has_databases: bool,
+    pub(super) has_functions: bool,
     /// The version of RDB that its collections need; `None`: it has none.
     pub(super) version: Option<u16>,
 }
@@ -55,6 +59,7 @@ pub(super) struct Encoder {
     has_counters: bool,
     has_streams: bool,
     pub(super) keys: u64,
+    pub(super) libraries: usize,
     guarded_cells: u64,
     dropped_flags: u64,
 }
@@ -67,7 +72,9 @@ impl Encoder {
             Form::Csv => (None, b"key,value,expires_ms,flags,database,type\n".to_vec()),
             Form::Jsonl | Form::Resp => (None, Vec::new()),
             Form::Rdb => {
-                let (encoder, first) = RdbEncoder::begin_version(survey.version.unwrap_or(rdb::VERSION));
+                let version = survey.version.max(survey.has_functions.then_some(FUNCTIONS_VERSION));
+                let version = version.unwrap_or(rdb::VERSION);
+                let (encoder, first) = RdbEncoder::begin_version(version);
                 (Some(encoder), first)
             }
         };
@@ -82,6 +89,7 @@ impl Encoder {
             has_counters: true,
             has_streams: false,
             keys: 0,
+            libraries: 0,
             guarded_cells: 0,
             dropped_flags: 0,
         };
@@ -101,6 +109,22 @@ impl Encoder {
         );
         self.has_counters = false;
         Ok(())
+    }
+
+    pub(super) fn can_hold_functions(&self) -> bool {
+        matches!(self.form, Form::Resp | Form::Rdb)
+    }
+
+    /// Writes a library of functions, if the format can hold it.
+    pub(super) fn library(&mut self, code: &[u8], out: Out<'_>) -> anyhow::Result<()> {
+        self.libraries += usize::from(self.can_hold_functions());
+        match (self.form, &mut self.rdb) {
+            (_, Some(encoder)) => out(encoder.library(code)),
+            (Form::Resp, _) => {
+                out(redis::cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code).get_packed_command())
+            }
+            _ => Ok(()),
+        }
     }
 
     fn select(&mut self, database: Database, out: Out<'_>) -> anyhow::Result<()> {
@@ -228,6 +252,7 @@ impl Encoder {
         let sentences = [
             (self.guarded_cells > 0, guarded),
             (self.dropped_flags > 0, dropped),
+            (self.libraries > 0, "the output has libraries of functions, which need Redis 7.0".to_owned()),
             (self.form == Form::Csv && self.survey.version.is_some(), rows),
             (self.form == Form::Rdb && has_fields, fields.to_owned()),
             (is_resp && has_fields, expiries.to_owned()),

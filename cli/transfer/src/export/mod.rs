@@ -21,7 +21,6 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
-use caskade_api::databases::Databases;
 use caskade_api::{Status, advice, escape};
 use caskade_client::target::TargetArgs;
 use caskade_engine::Record;
@@ -38,12 +37,13 @@ use self::sink::Sink;
 use self::workplace::{Job, Workplace};
 use crate::args::{ExportArgs, Form};
 use crate::backup::setup::Part;
-use crate::client::{Addr, Client};
+use crate::client::{Addr, Client, ClientError};
 use crate::clock::block_in_place;
 use crate::exit::Exit;
 use crate::output::{Output, count};
+use crate::store::stopped::{self, Stopped};
 use crate::store::store_in;
-use crate::{collections, mirror, read_only};
+use crate::{collections, mirror};
 
 /// Maximum number of copies of a cluster whose databases are swapped meanwhile.
 const COPIES_MAX: u32 = 10;
@@ -54,8 +54,10 @@ struct Progress {
     workplace: Option<Workplace>,
     /// Whether the output has begun.
     is_writing: bool,
-    /// Number of the cluster's libraries of functions, which no format has.
-    libraries: usize,
+    /// The code of each library of functions; `None`: the user may not read them.
+    libraries: Option<Vec<Vec<u8>>>,
+    /// The [gaps](Stopped::gaps) of a node's store.
+    gaps: Vec<String>,
 }
 
 /// Exports the records.
@@ -74,13 +76,17 @@ pub async fn run(args: &ExportArgs, target: &TargetArgs, out: &mut Output) -> an
     let say = |text: &str| drop(writeln!(io::stderr(), "{}", escape::line(text)));
     say(&format!("{} keys exported", count(encoder.keys)));
     encoder.changes().iter().for_each(|change| say(&format!("caskctl: {change}")));
-    if progress.libraries > 0 && matches!(args.format, Form::Resp | Form::Rdb) {
-        say(&format!(
-            "caskctl: the output lacks {} libraries of functions; FUNCTION LIST WITHCODE has their code, and \
-             `export --follow` copies them",
-            progress.libraries
-        ));
+    match progress.libraries.as_ref().map(Vec::len) {
+        None if encoder.can_hold_functions() => {
+            say("caskctl: the output lacks any library of functions; allow the user +function|list");
+        }
+        Some(libraries) if libraries > encoder.libraries => say(&format!(
+            "caskctl: the output lacks {libraries} libraries of functions; an export of all keys with \
+             --format rdb or resp has them, except for Redis 6"
+        )),
+        _ => {}
     }
+    progress.gaps.iter().for_each(|gap| say(&format!("caskctl: {gap}")));
     let extension = args.output.as_ref().and_then(|output| output.extension()?.to_str());
     let named = extension.unwrap_or_default().to_ascii_lowercase();
     if args.format == Form::Jsonl && ["csv", "resp", "rdb"].contains(&named.as_str()) {
@@ -99,7 +105,7 @@ pub async fn run(args: &ExportArgs, target: &TargetArgs, out: &mut Output) -> an
              `caskctl store inspect --verify {place}` lists the places"
         ));
     }
-    Ok(Exit::yes(!is_damaged))
+    Ok(Exit::yes(!is_damaged && progress.gaps.is_empty()))
 }
 
 /// Returns when a signal asks the program to end, so that it removes its temporary directory.
@@ -160,11 +166,14 @@ async fn export(
     };
     progress.is_writing = true;
     let format = (args.format, args.exact, args.redis_6);
+    // A part of the keys may be loaded beside another application, whose libraries must stay.
+    let is_whole = keys.prefix.is_empty() && keys.only.is_none() && !args.redis_6;
+    let libraries = progress.libraries.clone().filter(|_| is_whole).unwrap_or_default();
     let (is_file, (done, written)) = (beside.is_some(), oneshot::channel());
     let scratch: PathBuf = progress.workplace.as_ref().map_or_else(std::env::temp_dir, |it| it.path.clone());
     // The runtime would wait for a thread of its own at the end, also while a pipe blocks it.
     std::thread::spawn(move || {
-        let written = write(&mut keys, format, (out, is_file), &scratch);
+        let written = write((&mut keys, &libraries), format, (out, is_file), &scratch);
         let written = written.map(|encoder| (encoder, keys.is_damaged));
         drop(keys);
         drop(done.send(written));
@@ -181,19 +190,17 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
     let prefix = args.prefix.as_encoded_bytes();
     let job = |cluster_id| Job { cluster_id, prefix: prefix.to_vec() };
     if let Some(directory) = &args.store {
-        let path = store_in(directory);
-        if !path.is_dir() {
-            bail!("{} is no directory", path.display());
-        }
-        let (store, recovery) = block_in_place(|| read_only::open(&path))?;
+        let Stopped { store, is_damaged, databases, libraries, gaps } =
+            block_in_place(|| stopped::open(&store_in(directory)))?;
+        (progress.libraries, progress.gaps) = (Some(libraries), gaps);
         *place = args.output.as_ref().map(|output| Workplace::beside(output, &job(None))).transpose()?;
         return Ok(Keys {
             store,
             prefix: prefix.into(),
-            databases: Databases::default(),
+            databases,
             only: target.read().ok().and_then(|target| target.login.database()),
             time_ms: 0,
-            is_damaged: recovery.is_damaged(),
+            is_damaged,
             is_rescue: true,
         });
     }
@@ -201,7 +208,10 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
     let mut client = Client::connect(&addr).await?;
     let status = client.question(&redis::cmd("CASK.STATUS")).await?;
     // A user who may only read keys can still export them.
-    progress.libraries = Part::Functions.save(&mut client).await.map_or(0, |libraries| libraries.len());
+    progress.libraries = match Part::Functions.save(&mut client).await {
+        Err(ClientError::Refused { .. }) => None,
+        libraries => Some(libraries?.into_iter().map(|(_, code)| code).collect()),
+    };
     let workplace = place.insert(match &args.output {
         Some(output) => Workplace::beside(output, &job(Some(client.read::<Status>(&status)?.cluster_id)))?,
         None => Workplace::temporary()?,
@@ -227,9 +237,9 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
     bail!("clients swap the databases again and again, so that their numbers at the moment are unknown")
 }
 
-/// Encodes all keys. `scratch` is the directory for a temporary file. Blocks.
+/// Encodes all keys, and these libraries. `scratch` is the directory for a temporary file. Blocks.
 fn write(
-    keys: &mut Keys,
+    (keys, libraries): (&mut Keys, &[Vec<u8>]),
     (form, is_exact, is_for_redis_6): (Form, bool, bool),
     (out, is_file): (File, bool),
     scratch: &Path,
@@ -243,11 +253,13 @@ fn write(
     // Before the survey, which leaves a part of the cold pages in the page cache.
     let spool = PageSpool::begin(&keys.store, scratch);
     let survey = if form == Form::Jsonl { Survey::default() } else { keys.survey()? };
+    let survey = Survey { has_functions: !libraries.is_empty(), ..survey };
     let (mut encoder, first) = Encoder::begin(form, is_exact, survey);
     if is_for_redis_6 {
         encoder.restrict_to_redis_6()?;
     }
     add(first)?;
+    libraries.iter().try_for_each(|code| encoder.library(code, &mut add))?;
     let mut lacks_pages = false;
     let is_whole = keys.each_with_pages(spool, |database, stored, pages| {
         // The head of a string that lacks a page is no collection either.

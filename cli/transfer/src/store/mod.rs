@@ -2,6 +2,7 @@
 
 mod dump;
 pub(crate) mod inspect;
+pub(crate) mod stopped;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ use crate::args::{SnapshotArgs, StoreCommand};
 use crate::client::{Addr, Client};
 use crate::compressed::file_system;
 use crate::exit::Exit;
-use crate::output::{Output, bytes_bar, count};
+use crate::output::{Output, bytes_bar, count, note};
 use crate::read_only;
 
 /// Interval at which a progress bar is drawn.
@@ -44,7 +45,8 @@ pub fn run(command: &StoreCommand, out: &mut Output) -> anyhow::Result<Exit> {
     Ok(exit)
 }
 
-/// Reads a restored store, whose bytes were copied unchecked. Returns [`Exit::No`] if it is damaged.
+/// Reads a restored store, whose bytes were copied unchecked. Returns [`Exit::No`] if it is damaged, or if
+/// the embedded engine would miss writes.
 fn check_copy(directory: &Path) -> anyhow::Result<Exit> {
     let is_damaged =
         inspect::read(&read_only::file_system(), directory, Some(Sample::default()))?.is_damaged();
@@ -52,8 +54,18 @@ fn check_copy(directory: &Path) -> anyhow::Result<Exit> {
         let place = caskade_api::advice::quoted(&directory.to_string_lossy());
         let advice = format!("`caskctl store inspect --verify {place}` names the places");
         writeln!(io::stderr(), "caskctl: the copy in {} has damaged records; {advice}", directory.display())?;
+        return Ok(Exit::No);
     }
-    Ok(Exit::yes(!is_damaged))
+    let voted = stopped::voted_keys(directory)?;
+    if voted.count > 0 {
+        note(&format!(
+            "the copy has the last writes of {} keys only as votes of transactions, which the embedded \
+             engine does not apply: {}; `caskctl export --store` has these writes",
+            count(voted.count),
+            voted.text()
+        ));
+    }
+    Ok(Exit::yes(voted.count == 0))
 }
 
 /// Makes a snapshot of the store of a running node.

@@ -24,6 +24,7 @@ mod newer_release;
 mod older_copy;
 mod spread;
 mod state_machine;
+mod stopped;
 mod succession;
 mod takeover;
 mod types;
@@ -53,6 +54,8 @@ pub use self::network::RaftTransport;
 #[doc(hidden)]
 pub use self::newer_release::is_of_newer_release;
 pub use self::spread::Spread;
+#[doc(hidden)]
+pub use self::stopped::last_state;
 pub use self::takeover::NEXT_FOLDER;
 
 /// Passes arbitrary bytes to the decoder of the log's messages: see `caskade_node::fuzz`.

@@ -48,6 +48,8 @@ mod recovery;
 mod replica;
 mod role;
 mod room;
+#[doc(hidden)]
+pub mod stopped;
 mod surroundings;
 mod sweep;
 #[cfg(test)]

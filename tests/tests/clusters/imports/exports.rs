@@ -151,11 +151,27 @@ fn export_of_a_store_writes_nothing_to_it() {
 }
 
 #[test]
-fn export_for_redis_names_the_functions_that_it_lacks() {
-    with_node(async |node, _| {
+fn export_for_redis_has_the_functions_and_any_other_one_names_them() {
+    with_node(async |node, folder| {
         node.client.ask::<()>(redis::cmd("FUNCTION").arg("LOAD").arg(super::following::LIBRARY)).await?;
-        let report = node.caskctl(0, &["export", "--format", "resp"]).await?.stderr;
-        ensure!(report.contains("lacks 1 libraries of functions"), "{report}");
-        Ok(())
+        node.run("SET a 1").await?;
+        for flags in ["--format jsonl", "--format csv", "--format resp --redis-6", "--format resp --prefix a"]
+        {
+            let done =
+                node.caskctl(0, &Vec::from_iter(["export"].into_iter().chain(flags.split(' ')))).await?;
+            ensure!(done.stderr.contains("lacks 1 libraries of functions"), "{flags}: {done:?}");
+            ensure!(!done.stdout.contains("register_function"), "{flags}: {done:?}");
+        }
+        for (format, file) in [("resp", "commands"), ("rdb", "dump.rdb")] {
+            let file = folder.path(file);
+            let report = node.caskctl(0, &["export", "--format", format, "--output", &file]).await?.stderr;
+            ensure!(!report.contains("lacks"), "{report}");
+            node.run("FUNCTION FLUSH").await?;
+            node.import(0, &[&file]).await?;
+            ensure!(node.ask::<u8>("FCALL one 0").await? == 1);
+        }
+        let mut redis = super::Redis::start(&format!("--dir {}", folder.path(""))).await?;
+        ensure!(redis.server.ask::<u8>("FCALL one 0").await? == 1);
+        redis.server.has("a=1").await
     });
 }

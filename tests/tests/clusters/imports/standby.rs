@@ -290,3 +290,14 @@ fn target_that_cannot_be_a_standby_is_refused_with_a_remedy() {
         Ok(())
     });
 }
+
+#[test]
+fn report_of_a_promotion_names_the_limits_that_the_target_lacks() {
+    with_node(async |node, _| {
+        let redis = Redis::start("").await?;
+        node.run("CASK.DATABASES LIMIT 1 1048576 allkeys-lru; SET a 1").await?;
+        let report = Follower::following(&node.addr, &export(&redis.server)).await?.finish("").await?;
+        ensure!(report["notes"].to_string().contains("limit of database 1 was not copied"), "{report}");
+        Ok(())
+    });
+}

@@ -55,6 +55,12 @@ impl Standby {
         let moment = self.state.moment.clone().context(NO_SNAPSHOT)?;
         let mut notes = self.promote(&moment).await?;
         notes.extend(self.state.scope.notes().chain(self.repairs.note()));
+        let limited =
+            moment.limited.iter().filter(|it| self.state.scope.only.is_none_or(|pair| pair.source == **it));
+        notes
+            .extend(limited.map(|number| {
+                format!("the limit of database {number} was not copied; set it in the target")
+            }));
         if let Writer::Server(server) = &self.writer {
             notes.extend(server.known.note());
         }

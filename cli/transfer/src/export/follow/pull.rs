@@ -73,7 +73,8 @@ pub(super) async fn pull(
     state.runs = runs_before;
     let keys = copy.keyspace().values().map(|size| size.keys).sum();
     let checksum = copy.checksum();
-    Ok(Moment { time_ms, keys, checksum, databases: updated.databases, functions, users })
+    let limited = after.limits.iter().map(|limit| limit.database).collect();
+    Ok(Moment { time_ms, keys, checksum, databases: updated.databases, functions, users, limited })
 }
 
 /// Returns the status of the source, if it is still the same cluster.

@@ -30,6 +30,9 @@ pub(super) struct Moment {
     /// `None`: the source refuses them to this user.
     pub(super) functions: Option<Saved>,
     pub(super) users: Option<Saved>,
+    /// The numbers of the source's databases that have a limit.
+    #[serde(default)]
+    pub(super) limited: Vec<u16>,
 }
 
 /// The step that was begun last. At most one side is between two moments.

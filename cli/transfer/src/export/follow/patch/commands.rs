@@ -41,7 +41,7 @@ impl Expected {
     pub(super) fn fits(&self, reply: &str) -> bool {
         match self {
             Self::Any => true,
-            Self::Number(numbers) => reply.parse().is_ok_and(|number| numbers.contains(&number)),
+            Self::Number(numbers) => reply.parse::<u64>().is_ok_and(|number| numbers.contains(&number)),
             Self::Element => !reply.is_empty(),
         }
     }
