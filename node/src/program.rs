@@ -415,7 +415,6 @@ async fn serve(
         () = stop_signals.wait() => return Ok(End::Stopped),
     };
     node.wait_for_protocol().await;
-    node.confirm_users(&security.access);
     start.end();
     // From here on, only the front ends accept clients.
     waiting_rooms.join_all().await;

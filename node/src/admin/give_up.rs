@@ -6,7 +6,6 @@
 //! last complete copy can serve, and words that do not fit what is lost by then.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use caskade_engine::slots::all_partitions;
 
@@ -17,8 +16,6 @@ use crate::cluster::state::{Cause, Change, ClusterState, Loss, Verdict};
 use crate::data::{DamagedPartition, DamagedRecord};
 use crate::id::{NodeId, Partition};
 
-/// How long a node waits to hold itself what was committed.
-const SEEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the primaries are asked for further damaged records, of which an answer names a part.
 const REMOVAL_ROUNDS: u32 = 100;
 
@@ -56,7 +53,7 @@ impl Admin {
             ));
         }
         tracing::warn!(partitions, confirmation = words, "an operator gives up last copies");
-        self.commit_losses(&state, found.losses.clone()).await?;
+        self.commit_losses(found.losses.clone()).await?;
         let given_up = format!("{} given up", partitions_text(found.rows.len()));
         let left = self.remove_damaged_records(&found.losses).await;
         if !left.is_empty() {
@@ -200,21 +197,12 @@ impl Admin {
         keys
     }
 
-    async fn commit_losses(&self, state: &ClusterState, losses: Vec<Loss>) -> Result<(), String> {
-        let verdicts = self.control.propose(vec![Change::GiveUp(losses)]).await;
-        match verdicts
-            .map_err(|error| format!("{error}; ask again what is lost to see what became of it"))?
-            .first()
-        {
-            Some(Verdict::Applied) => {}
-            Some(Verdict::Rejected(reason)) => return Err(format!("nothing was changed: {reason}")),
-            None => return Err("the coordinator gave no verdict; ask again what is lost".to_owned()),
+    async fn commit_losses(&self, losses: Vec<Loss>) -> Result<(), String> {
+        let verdict = self.commit_for_all(Change::GiveUp(losses)).await;
+        match verdict.map_err(|error| format!("{error}; ask again what is lost to see what became of it"))? {
+            Verdict::Applied => Ok(()),
+            Verdict::Rejected(reason) => Err(format!("nothing was changed: {reason}")),
         }
-        let mut states = self.topology.watch();
-        let newer = states.wait_for(|seen| seen.epoch > state.epoch);
-        // It is committed all the same.
-        let _ = tokio::time::timeout(SEEN_TIMEOUT, newer).await;
-        Ok(())
     }
 
     /// Makes the primaries delete the keys of damaged records; returns those that may have some left.

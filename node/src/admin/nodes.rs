@@ -51,10 +51,9 @@ impl Admin {
 
     /// Commits one change; returns the reason if it is void.
     async fn commit_one(&self, change: Change) -> Result<(), String> {
-        match self.control.propose(vec![change]).await?.as_slice() {
-            [Verdict::Applied] => Ok(()),
-            [Verdict::Rejected(reason)] => Err(format!("{reason}; nothing was changed")),
-            verdicts => Err(format!("the coordinator answered {} verdicts to one change", verdicts.len())),
+        match self.commit_for_all(change).await? {
+            Verdict::Applied => Ok(()),
+            Verdict::Rejected(reason) => Err(format!("{reason}; nothing was changed")),
         }
     }
 }

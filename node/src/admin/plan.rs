@@ -5,7 +5,6 @@
 //! Staged operations wait for their common commit in a text that all nodes share.
 
 use std::str::FromStr;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -17,8 +16,6 @@ use crate::cluster::plan::{self, Question};
 use crate::cluster::state::{Change, ClusterState, Verdict};
 use crate::documents::DocumentName;
 
-/// Time for which a node waits to receive the committed state, so that its answer includes it.
-const SEEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Rate by which a preview estimates the time of copies that have no limit: about that of a gigabit link.
 const ASSUMED_BYTES_PER_S: u64 = 100 << 20;
 
@@ -85,22 +82,11 @@ impl Admin {
     }
 
     async fn commit_change(&self, change: Change, message: &str) -> Result<PlanAnswer, String> {
-        let epoch = self.topology.state().epoch;
-        let verdicts = self.control.propose(vec![change]).await;
-        match verdicts
-            .map_err(|error| format!("{error}; `caskctl plan status` shows whether it was done"))?
-            .first()
-        {
-            Some(Verdict::Applied) => {}
-            Some(Verdict::Rejected(reason)) => return Err(format!("nothing was changed: {reason}")),
-            None => return Err("the coordinator gave no verdict; ask `caskctl plan status`".to_owned()),
+        let verdict = self.commit_for_all(change).await;
+        match verdict.map_err(|error| format!("{error}; `caskctl plan status` shows whether it was done"))? {
+            Verdict::Applied => Ok(self.plan_answer(message.to_owned())),
+            Verdict::Rejected(reason) => Err(format!("nothing was changed: {reason}")),
         }
-        let mut states = self.topology.watch();
-        let newer = states.wait_for(|seen| seen.epoch > epoch);
-        // A time-out does not matter: the change is committed, and only this node's answer is of an older
-        // state.
-        let _ = tokio::time::timeout(SEEN_TIMEOUT, newer).await;
-        Ok(self.plan_answer(message.to_owned()))
     }
 
     fn plan_answer(&self, message: String) -> PlanAnswer {

@@ -93,6 +93,8 @@ pub(crate) enum ControlRequest {
     EndClients,
     /// Version 6: a member with a second cluster secret asks whether the receiver has the same two.
     CompareSecrets(SecretPairProof),
+    /// Version 7: the receiver answers once the state of this epoch is in effect there.
+    Apply { epoch: Epoch },
 }
 
 /// A start of a member at another address than the registered one.
@@ -159,6 +161,10 @@ pub(crate) enum ControlAnswer {
     ClientsEnded,
     /// To `CompareSecrets`.
     Secrets(SecretsMatch),
+    /// To `Lease`, from version 7 on: `Granted` with the epoch of the newest change of the shared state.
+    GrantedAfter { length_ms: u64, time_us: u64, shared: Epoch },
+    /// To `Apply`, with the epoch of the newest change of the shared state if the node is current.
+    Applied { current: Option<Epoch> },
 }
 
 /// A node's report about the topology log that it follows.

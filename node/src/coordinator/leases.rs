@@ -137,9 +137,14 @@ impl Coordinator {
                     .inspect_err(|_| leases.heard(node, incarnation, now_ms))
             })
         });
+        // Read after the grant: the state then has all that was committed before its confirmation.
+        let state = self.topology.state();
         match granted.flatten() {
             // Cluster time is sent only with a lease, and so only by a coordinator that a majority confirmed.
             Some(Ok(length_ms)) => match self.time_to_grant() {
+                Some(time_us) if state.uses_protocol_7() => {
+                    ControlAnswer::GrantedAfter { length_ms, time_us, shared: state.shared_epoch() }
+                }
                 Some(time_us) => ControlAnswer::Granted { length_ms, time_us },
                 None => ControlAnswer::NotYet("a majority of voters has to report cluster time first".into()),
             },

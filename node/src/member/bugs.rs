@@ -10,5 +10,11 @@ caskade_engine::planted_bugs! {
         CopyTakesPlace,
         /// R17: such a copy needs no verdict once it is elected as the coordinator.
         CopyJudgesItself,
+        /// R9: a change of the shared state is acknowledged before the other nodes have applied it.
+        AcknowledgesBeforeNodes,
+        /// R9: a grant extends the lease of a node that lacks the change which the grant names.
+        LeaseIgnoresChanges,
+        /// R9: a log-in under a former password lasts after its node has caught up.
+        OutdatedLoginLasts,
     }
 }

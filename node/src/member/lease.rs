@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Member;
+use super::{Member, MemberBug};
 use crate::cluster::state::ClusterState;
 use crate::control::{ControlAnswer, ControlRequest};
 use crate::host::blocking;
@@ -122,16 +122,24 @@ impl Member {
                 return Err(format!("another node was elected in place of {}", self.name_of(coordinator)));
             }
         };
+        let shared = match answer {
+            ControlAnswer::GrantedAfter { shared, .. } if !MemberBug::LeaseIgnoresChanges.is_planted() => {
+                shared
+            }
+            _ => 0,
+        };
         match answer {
-            ControlAnswer::Granted { length_ms, time_us } => {
+            ControlAnswer::Granted { length_ms, time_us }
+            | ControlAnswer::GrantedAfter { length_ms, time_us, .. } => {
                 // Before the lease is extended: a node that serves must have cluster time.
                 self.take_cluster_time(coordinator, asked_ms, time_us)?;
                 let from_ms = match planted(Mutation::LeaseFromAnswer) {
                     true => self.host.monotonic_ms(),
                     false => asked_ms,
                 };
-                match self.takeovers.extend_lease(from_ms + length_ms) {
-                    true => Ok(length_ms),
+                let waited_ms = self.wait_for_named(shared).await?;
+                match self.take_grant(from_ms + length_ms, shared) {
+                    true => Ok(length_ms.saturating_sub(waited_ms)),
                     false => Err("the node is stopping, or takes over".into()),
                 }
             }

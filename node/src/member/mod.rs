@@ -9,10 +9,12 @@
 //! founder ([`founding`]). Each [`start`] is compared with the [`marks`] of its directory. The reports
 //! also carry the sizes of the [`homes`]. A node at a new address first looks for its [`original`], and
 //! then asks the coordinator to admit its [`relocation`]. A weak store may have lost its [`unsynced`] writes.
+//! Requests wait while the node may lack a change of the [`shared_state`].
 
 mod address_book;
 mod addresses;
 mod announcement;
+mod applied;
 mod bootstrap;
 mod bugs;
 pub(crate) mod client_port;
@@ -34,6 +36,7 @@ pub(crate) mod rejoin_as_new;
 mod relocation;
 mod reports;
 mod row;
+mod shared_state;
 mod start;
 mod states;
 pub(crate) mod store;
@@ -50,6 +53,7 @@ pub use self::address_book::AddressBook;
 pub(crate) use self::addresses::{client_addr, peer_addrs};
 pub use self::announcement::BUILD;
 pub(crate) use self::announcement::announcement;
+use self::applied::Applied;
 pub(crate) use self::bootstrap::keep_connected;
 #[doc(hidden)]
 pub use self::bugs::MemberBug;
@@ -119,6 +123,7 @@ pub struct Member {
     incarnations: Incarnations,
     marks: Marks,
     checks: Checks,
+    applied: Applied,
     relocation: Relocation,
     pub(crate) unsynced: UnsyncedNote,
     /// Possible coordinator, while the topology log names none.
@@ -158,6 +163,7 @@ impl Member {
             incarnations: Incarnations::new(parts.incarnation, parts.next_incarnation),
             marks: Marks::restore(&context.plane, &context.settings.data_dir, context.host.wall_ms()),
             checks: Checks::default(),
+            applied: Applied::default(),
             coordinator_hint: Mutex::new(parts.coordinator_hint),
             resigned: AtomicBool::new(false),
             disk_timeout_ms: AtomicU64::new(context.settings.disk_timeout_ms),

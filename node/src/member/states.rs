@@ -75,6 +75,7 @@ impl Member {
                 self.plane.prepare_to_follow(&state).await;
                 self.plane.follow(state, incarnation);
             }
+            self.apply_shared(&followed.state);
             let leader = *coordinators.borrow_and_update();
             // A node that joins learns the coordinator's name later than its id.
             let is_known = |node| self.topology.state().member(node).is_some();

@@ -17,7 +17,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
 use super::Node;
-use crate::access::Access;
 use crate::api::backlog::{self, Job};
 use crate::api::{Event, HealStats, NodeRow, Nodes, PeerStats, Status};
 use crate::channels::{Channels, Message};
@@ -88,7 +87,6 @@ impl Node {
         let keyspace = Arc::new(NodeKeyspace(self));
         tokio::select! {
             () = resp::serve_after_start(keyspace, context, listeners, held, stopping) => Ok(()),
-            ended = node.follow_documents(&access) => Err(ended),
             never = node.admin.watch_counters(|| {
                 (node.stats.snapshot().connections_refused, access.denials().throttled)
             }) => match never {},
@@ -107,12 +105,7 @@ impl Node {
         let stopping = self.lifecycle.or_dismissed(stopping);
         let threads = Arc::new(ClientThreads::simulated(&self.host));
         let context = self.front_end_context((Security::open(), threads));
-        let (node, access) = (Arc::clone(&self), Arc::clone(&context.security.access));
-        tokio::select! {
-            biased;
-            _ = node.follow_documents(&access) => {}
-            () = resp::serve_streams(Arc::new(NodeKeyspace(self)), context, streams, stopping) => {}
-        }
+        resp::serve_streams(Arc::new(NodeKeyspace(self)), context, streams, stopping).await;
     }
 
     /// Serves memcached clients in the same way. Both kinds of clients share the limits.
@@ -140,26 +133,11 @@ impl Node {
         Ok(())
     }
 
-    /// Gives the front ends the users and settings that all nodes share, after each change. Returns only an
-    /// error: the committed states have ended.
-    async fn follow_documents(&self, access: &Access) -> String {
-        let mut states = self.topology.watch();
-        loop {
-            // First the present users: they may have changed since the front end was prepared.
-            let state = Arc::clone(&states.borrow_and_update());
-            self.adopt_users(access, &state);
-            self.adopt_settings(&state);
-            if states.changed().await.is_err() {
-                return "the committed states of the cluster have ended".to_owned();
-            }
-        }
-    }
-
-    fn front_end_context(&self, (security, threads): (Security, Arc<ClientThreads>)) -> FrontEndContext {
-        // Before the first client: its user may need a password by now.
-        let state = self.topology.state();
-        self.adopt_users(&security.access, &state);
-        self.adopt_settings(&state);
+    fn front_end_context(
+        self: &Arc<Self>,
+        (security, threads): (Security, Arc<ClientThreads>),
+    ) -> FrontEndContext {
+        self.follow_users(&security.access);
         FrontEndContext {
             stats: self.stats.clone(),
             limits: Arc::clone(&self.client_limits),
@@ -167,17 +145,6 @@ impl Node {
             security,
             configured: self.configured.subscribe(),
         }
-    }
-
-    fn adopt_settings(&self, state: &ClusterState) {
-        let Some(cluster) = state.documents.get(&DocumentName::Settings) else { return };
-        self.configured.send_if_modified(|configured| {
-            let is_newer = cluster.since > configured.cluster.since;
-            if is_newer {
-                configured.cluster = cluster.clone();
-            }
-            is_newer
-        });
     }
 
     /// Returns the line that reports that the node serves, with its addresses.
@@ -204,16 +171,15 @@ impl NodeKeyspace {
             incarnation: announcement.incarnation,
         }
     }
+}
 
-    /// Returns whether all clients get stale reads now (rule R11).
+impl Keyspace for NodeKeyspace {
     #[inline]
     fn reads_stale(&self) -> bool {
         let node = &self.0;
         node.settings.pair_stale_reads && !node.plane.has_lease() && node.topology.state().data_members() <= 2
     }
-}
 
-impl Keyspace for NodeKeyspace {
     fn cluster_ms(&self) -> u64 {
         self.0.plane.cluster_ms()
     }
@@ -407,6 +373,29 @@ impl Keyspace for NodeKeyspace {
         text: Bytes,
     ) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(self.0.admin.write_document(name, replaces, text))
+    }
+
+    fn is_current(&self) -> bool {
+        self.0.member.is_current()
+    }
+
+    fn wait_current(&self, accepts_isolation: bool) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let (node, waited_ms) = (&self.0, self.0.live.in_effect().request_timeout_ms);
+            let current = node.member.wait_current(accepts_isolation);
+            tokio::time::timeout(Duration::from_millis(waited_ms), current).await.map_err(|_| {
+                Failure::Refused(format!(
+                    "this node cannot confirm that it has the present users and functions (waited \
+                     {waited_ms} ms); nothing was done; retry, or ask another node; `caskctl status` shows \
+                     which nodes are down{}",
+                    node.plane.lease().missing_reason()
+                ))
+            })
+        })
+    }
+
+    fn on_shared_change(&self, follower: Box<dyn Fn() + Send + Sync>) {
+        self.0.member.on_shared_change(follower);
     }
 
     fn expired_keys(&self) -> u64 {

@@ -60,6 +60,7 @@ impl Node {
             ControlRequest::CompareSecrets(proof) => {
                 ControlAnswer::Secrets(self.admin.compare_secrets(&proof))
             }
+            ControlRequest::Apply { epoch } => self.admin.answer_apply(epoch).await,
             ControlRequest::LastMark => self.member.answer_last_mark(from),
             ControlRequest::Lease(announcement, time) if announcement.node == from => {
                 let is_over = self.control.is_over(&announcement);

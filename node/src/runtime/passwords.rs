@@ -16,6 +16,7 @@ use crate::config::Settings;
 use crate::documents::{Document, DocumentName, SharedSettings};
 use crate::frontend::security::{Security, SecurityError};
 use crate::id::NodeId;
+use crate::member::MemberBug;
 
 /// Interval at which the node compares its default user with the committed one.
 const COMPARE_PAUSE: Duration = Duration::from_secs(1);
@@ -39,24 +40,23 @@ fn is_member(state: &ClusterState, node: &str) -> bool {
 }
 
 impl Node {
-    /// Keeps the users in doubt until this node first serves. Call it before the first client.
-    pub(crate) fn confirm_users(self: &Arc<Self>, access: &Arc<Access>) {
-        if self.member.is_serving() {
-            return;
-        }
-        self.adopt_users(access, &self.topology.state());
-        let former = access.begin_doubt();
-        let node = Arc::clone(self);
-        let access = Arc::clone(access);
-        self.tasks.lock().push(self.host.spawn(async move {
-            node.member.wait_until_serving().await;
-            node.adopt_users(&access, &node.topology.state());
-            access.end_doubt(&former);
+    /// Gives a front end the users of the cluster, now and after each change. Call it before any client.
+    pub(super) fn follow_users(self: &Arc<Self>, access: &Arc<Access>) {
+        let (weak, followed) = (Arc::downgrade(self), Arc::clone(access));
+        self.member.on_shared_change(Box::new(move || {
+            let Some(node) = weak.upgrade() else { return };
+            let former = followed.users();
+            node.adopt_users(&followed, &node.topology.state());
+            // The change may be acknowledged already, and former passwords may have logged in since.
+            if !node.member.is_current() && !MemberBug::OutdatedLoginLasts.is_planted() {
+                followed.end_sessions_of_changed(&former);
+            }
         }));
+        self.adopt_users(access, &self.topology.state());
     }
 
     /// Gives the front ends the users of a committed state.
-    pub(super) fn adopt_users(&self, access: &Access, state: &ClusterState) {
+    fn adopt_users(&self, access: &Access, state: &ClusterState) {
         let (users, settings) =
             (document(state, DocumentName::Users), document(state, DocumentName::Settings));
         let (shared, own) = (SharedSettings::read(&settings).unwrap_or_default(), self.id.to_string());

@@ -100,6 +100,7 @@ mod second_copy;
 mod secret_change;
 mod service_managers;
 mod settings;
+mod shared_state;
 mod shell;
 mod silent_connections;
 mod silent_primary;

@@ -41,6 +41,15 @@ pub(super) const FEED_GAPS: u16 = 11;
 // `DocumentName::LIMITS` has number 17.
 
 impl ClusterState {
+    /// Returns the epoch of the newest change of a document that decides the outcome of requests. The
+    /// numbering of the databases is left out, because it changes only while all nodes hold their requests.
+    #[doc(hidden)]
+    pub fn shared_epoch(&self) -> Epoch {
+        let names =
+            [DocumentName::Users, DocumentName::Libraries, DocumentName::Settings, DocumentName::LIMITS];
+        names.iter().filter_map(|name| Some(self.documents.get(name)?.since)).max().unwrap_or(0)
+    }
+
     /// Returns the value of a part; the default if the state lacks it.
     pub(super) fn part<T: DeserializeOwned + Default>(&self, number: u16, node: Option<NodeId>) -> T {
         let config = bincode::config::standard().with_limit::<{ 16 * DOCUMENT_BYTES_MAX }>();

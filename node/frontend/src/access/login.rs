@@ -67,6 +67,8 @@ impl Access {
         let guess = self.guess_of(&login);
         let needs_check = self.needs_check(login.peer, guess)?;
         let account = self.account(&login.user);
+        // Before the comparison, so that a change of the user meanwhile can end this session, too.
+        let session = account.clone().map(|account| Session::new(account, true));
         let slow = match &account {
             Some(account) => account.user().is_slow(),
             None => self.users().iter().any(|user| user.is_slow()),
@@ -76,8 +78,8 @@ impl Access {
             (true, true) => self.knows_slowly(account.clone(), &login, guess).await?,
             (true, false) => knows(account.as_deref(), &login),
         };
-        match account.filter(|_| known) {
-            Some(account) => Ok(Session::new(account, true)),
+        match session.filter(|_| known) {
+            Some(session) => Ok(session),
             None => {
                 tokio::time::sleep(self.failed(login, guess)).await;
                 Err(LoginError::Wrong)

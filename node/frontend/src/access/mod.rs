@@ -15,7 +15,6 @@ pub mod catalogue;
 pub mod categories;
 mod default_user;
 mod describe;
-mod doubt;
 mod file;
 mod lacking;
 mod log;
@@ -30,14 +29,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 
 pub use self::account::{Account, Denied, Session};
 pub use self::catalogue::{Asked, KeyAccess};
-pub(crate) use self::doubt::USERS_IN_DOUBT;
 pub use self::file::FileError;
 pub use self::log::{LogEntry, Reason};
 pub use self::login::{Login, LoginError};
@@ -105,7 +103,6 @@ pub struct Access {
     origins: Mutex<Origins>,
     /// Epoch of the users that all nodes share, as last adopted; 0 if none were.
     adopted: Mutex<u64>,
-    is_in_doubt: AtomicBool,
     accounts: RwLock<BTreeMap<String, Arc<Account>>>,
     log: Mutex<Log>,
     throttle: Mutex<Throttle>,
@@ -162,7 +159,6 @@ impl Access {
             options,
             origins: Mutex::default(),
             adopted: Mutex::default(),
-            is_in_doubt: AtomicBool::default(),
             accounts: RwLock::new(BTreeMap::from([(DEFAULT.to_owned(), Arc::clone(&default))])),
             default,
             log: Mutex::default(),
@@ -241,7 +237,7 @@ impl Access {
 
     /// Returns whether no check is necessary, because the session's user has all permissions.
     pub fn is_free(&self, session: &Session) -> bool {
-        self.is_admitted(session) && session.user().is_unrestricted() && !self.is_in_doubt()
+        self.is_admitted(session) && session.user().is_unrestricted()
     }
 
     /// Returns whether the session has logged in, or needs no log-in because the default user has no
@@ -382,6 +378,14 @@ impl Access {
         self.replace(shared_users(text)?, |account, user| account.set(user.clone()));
         *adopted = epoch;
         Ok(())
+    }
+
+    /// Ends the sessions of those of these users that have changed since.
+    #[doc(hidden)]
+    pub fn end_sessions_of_changed(&self, former: &[Arc<User>]) {
+        let changed = |user: &Arc<User>| self.account(user.name.as_bytes()).filter(|it| it.user() != *user);
+        former.iter().filter_map(changed).for_each(|account| account.end_sessions());
+        self.changes.send_modify(|changes| *changes += 1);
     }
 
     /// Returns a copy for a change of the users that all nodes share, with the users of `text`.

@@ -426,6 +426,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             self.note_side(self.side());
         }
         self.encode_settled();
+        if self.protocol.holds_messages() {
+            self.protocol.check_listener(&mut self.pipeline).await;
+        }
         // Before the next requests: a client that asks after a message was published has the message first.
         self.protocol.push_messages(&mut self.pipeline);
         self.protocol.begin();

@@ -477,8 +477,8 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Returns a text that all nodes share, as this node has received it.
     fn document(&self, name: DocumentName) -> Document;
 
-    /// Replaces a text that all nodes share, unless it was changed since the epoch `replaces`. Returns
-    /// whether it did, once [`Keyspace::document`] returns the text that is there now.
+    /// Replaces a text that all nodes share, unless it was changed since the epoch `replaces`. Returns `true`
+    /// once the text holds on every node, and `false` once [`Keyspace::document`] returns the other text.
     ///
     /// # Errors
     /// The text is too long, or the outcome is unknown.
@@ -488,6 +488,33 @@ pub trait Keyspace: Send + Sync + 'static {
         replaces: Epoch,
         text: Bytes,
     ) -> BoxFuture<'_, Result<bool, String>>;
+
+    /// Returns whether this node has applied every acknowledged change of the users, functions, settings and
+    /// limits. Takes no lock.
+    #[doc(hidden)]
+    fn is_current(&self) -> bool {
+        true
+    }
+
+    /// Waits until this node has applied every such change that was acknowledged before the call.
+    /// `accepts_isolation`: also succeeds if the node has no lease, and reaches no voter that has one.
+    ///
+    /// # Errors
+    /// The time-out of a request has passed.
+    #[doc(hidden)]
+    fn wait_current(&self, _accepts_isolation: bool) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Calls `follower` after each such change, before the change counts as applied.
+    #[doc(hidden)]
+    fn on_shared_change(&self, _follower: Box<dyn Fn() + Send + Sync>) {}
+
+    /// Returns whether all clients get stale reads now (rule R11).
+    #[doc(hidden)]
+    fn reads_stale(&self) -> bool {
+        false
+    }
 
     /// Returns how many expired keys this node has found as their primary since its start.
     fn expired_keys(&self) -> u64 {

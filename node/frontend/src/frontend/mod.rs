@@ -37,6 +37,7 @@ mod read_ahead;
 pub mod resp;
 pub mod security;
 mod server;
+mod shared_state;
 pub mod slowlog;
 #[doc(hidden)]
 pub mod starting;

@@ -168,6 +168,16 @@ pub(super) trait ClientProtocol: Send + Sized + 'static {
     /// Ends a request that waits for other clients. If it gets no reply, the connection closes.
     fn hang_up(&mut self, _departure: Departure) {}
 
+    /// Returns whether the messages for the client must wait for [`ClientProtocol::check_listener`].
+    fn holds_messages(&self) -> bool {
+        false
+    }
+
+    /// Waits until the node has the present rights of a client that listens, or closes the connection.
+    fn check_listener(&mut self, _pipeline: &mut Pipeline<Self::Reply>) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Appends messages to the output that are no replies, as many as fit.
     fn push_messages(&mut self, _pipeline: &mut Pipeline<Self::Reply>) {}
 

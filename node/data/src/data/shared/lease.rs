@@ -110,7 +110,7 @@ impl OwnLease {
     }
 
     /// Returns a sentence to append to an error; empty if no reason is set.
-    pub(crate) fn missing_reason(&self) -> String {
+    pub fn missing_reason(&self) -> String {
         self.missing_reason.lock().as_ref().map(|reason| format!(". {reason}")).unwrap_or_default()
     }
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::reply::Shape;
 use super::request::{Mode, Request, refuse};
 use crate::access::{Access, Asked, KeyAccess, Login, LoginError, Session};
+use crate::frontend::shared_state::Need;
 use crate::kv::{Action, Operation};
 
 /// Session of a connection, and the checks on its requests.
@@ -42,6 +43,18 @@ impl Gate {
         self.access.is_admitted(&self.session)
     }
 
+    /// Returns the dependence of a request on the shared state. `reads_stale`: all clients get stale reads.
+    pub(super) fn need(&self, request: &Request, reads_stale: bool) -> Need {
+        match request {
+            Request::One(..) if !self.is_admitted() => Need::Attempt,
+            _ if !self.is_admitted() => Need::Nothing,
+            Request::Fetch(fetch) if reads_stale && fetch.touch.is_none() => Need::UnlessIsolated,
+            Request::One(operation, _) if reads_stale && !operation.action.writes() => Need::UnlessIsolated,
+            Request::Fetch(_) | Request::One(..) | Request::Flush { .. } | Request::List(_) => Need::Present,
+            _ => Need::Nothing,
+        }
+    }
+
     /// Returns the request if it is allowed, else the request that replies with the refusal.
     pub(super) fn pass(&self, request: Request) -> Request {
         if self.access.is_free(&self.session) {
@@ -53,9 +66,6 @@ impl Gate {
         let checked = match &request {
             Request::Say(_) | Request::Refuse(_) | Request::Close(_) | Request::Foreign(_) => Ok(()),
             Request::LogIn { .. } => Ok(()),
-            _ if self.access.is_in_doubt() && !matches!(request, Request::Stats(_)) => {
-                return Request::Refuse(format!("SERVER_ERROR {}", crate::access::USERS_IN_DOUBT).into());
-            }
             Request::Fetch(fetch) => {
                 let command = if fetch.touch.is_some() { "getex" } else { "get" };
                 self.check(command, fetch.keys.iter())

@@ -26,6 +26,7 @@ use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::{KeyHash, following, of_only_step};
 use crate::frontend::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt};
+use crate::frontend::shared_state::StateCheck;
 use crate::frontend::{monitor, server};
 use crate::kv::{Action, Answer, Failure, Operation, Recache};
 use crate::pool::weight_of;
@@ -52,17 +53,20 @@ pub async fn serve(
 pub(super) struct Memcached {
     server: Arc<ServerState>,
     gate: Gate,
+    state_check: StateCheck,
     /// Database 0.
     database: Selected,
     /// The connection as a change of the databases sees it.
     user: DirectoryUser,
-    /// The failure of the next operation, which has waited too long for such a change.
+    /// The failure of the next operation, which has waited too long for such a change, or for the users.
     unready: Option<Failure>,
     parser: Parser,
     /// A retrieval with keys that are still to be read.
     fetch: Option<Fetch>,
     /// The next request, parsed and not started yet.
     next: Option<Request>,
+    /// Whether `next` has not passed the gate yet.
+    is_unchecked: bool,
     /// Bytes of values that had arrived when their replies were queued behind others. Counts only while
     /// replies are pending.
     waiting_bytes: usize,
@@ -132,6 +136,8 @@ impl ClientProtocol for Memcached {
             server,
             fetch: None,
             next: None,
+            is_unchecked: false,
+            state_check: StateCheck::default(),
             waiting_bytes: 0,
             unreserved: 0,
             failed: false,
@@ -146,6 +152,10 @@ impl ClientProtocol for Memcached {
         self.gate.is_admitted()
     }
 
+    fn forget_failures(&mut self) {
+        self.state_check.forget_failure();
+    }
+
     fn wanted(&self, input: &BytesMut) -> usize {
         self.parser.wanted(input)
     }
@@ -154,19 +164,20 @@ impl ClientProtocol for Memcached {
         if self.fetch.is_none() && self.next.is_none() {
             self.parser.trust(self.gate.is_admitted());
             self.parser.keeps_text = self.server.monitors.as_deref().is_some_and(Monitors::is_recording);
-            let request = self.parser.next(input, self.server.keyspace.cluster_ms());
-            self.next = request.map(|request| self.gate.pass(request));
+            self.next = self.parser.next(input, self.server.keyspace.cluster_ms());
+            self.is_unchecked = self.next.is_some();
             self.unreserved = self.next_weight();
-            if let Some((line, value)) = self.parser.text.take_if(|_| self.next.is_some()) {
-                self.show_to_monitors(&line, value.as_deref());
-            }
         }
         self.fetch.is_some() || self.next.is_some()
     }
 
     fn start(&mut self, pipeline: &mut Pipeline) -> ControlFlow<Halt> {
-        if self.waits_for_numbering() {
+        if self.is_unchecked && !self.check_next(pipeline) || self.waits_for_numbering() {
             return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
+        }
+        // The node may have caught up since the connection looked at its session.
+        if self.has_ended() {
+            return ControlFlow::Continue(());
         }
         if self.fetch.is_some() {
             return self.fetch_next(pipeline);
@@ -209,6 +220,9 @@ impl ClientProtocol for Memcached {
     }
 
     async fn run_alone(&mut self, pipeline: &mut Pipeline) {
+        if self.state_check.is_holding() {
+            return self.wait_for_state().await;
+        }
         // Only a change of the databases lets an operation wait here.
         if self.has_operation() {
             self.unready = self.database.renew(&mut self.user).await.err();
@@ -312,6 +326,34 @@ impl ClientProtocol for Memcached {
 }
 
 impl Memcached {
+    /// Passes the next request through the gate. Returns `false` if it must wait for the present users.
+    fn check_next(&mut self, pipeline: &Pipeline) -> bool {
+        let keyspace = self.server.keyspace.as_ref();
+        let need = || {
+            self.next.as_ref().map(|next| self.gate.need(next, keyspace.reads_stale())).unwrap_or_default()
+        };
+        if self.state_check.holds(keyspace, pipeline.read_at, need) {
+            return false;
+        }
+        (self.next, self.is_unchecked) = (self.next.take().map(|request| self.gate.pass(request)), false);
+        if let Some((line, value)) = self.parser.text.take() {
+            self.show_to_monitors(&line, value.as_deref());
+        }
+        true
+    }
+
+    /// Waits for the present users, or lets the next request fail.
+    async fn wait_for_state(&mut self) {
+        self.user.leave();
+        let Err(failure) = self.state_check.wait(self.server.keyspace.as_ref()).await else { return };
+        (self.is_unchecked, self.parser.text) = (false, None);
+        match self.next {
+            // The reply of an operation depends on its form.
+            Some(Request::One(..)) => self.unready = Some(failure),
+            _ => self.next = Some(Request::Refuse(failure_text(&failure, false).into())),
+        }
+    }
+
     /// Returns the memory that the next request will need.
     fn next_weight(&self) -> u64 {
         match &self.next {

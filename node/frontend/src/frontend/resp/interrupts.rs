@@ -1,15 +1,10 @@
 //! The events that wake a Redis connection without its input or a reply.
 
-use std::time::Duration;
-
 use tokio::sync::watch;
 
 use crate::channels::Subscriber;
 use crate::data::Monitor;
 use crate::frontend::clients::Pause;
-
-/// Time for which a command waits until the node knows the users of its cluster.
-pub(super) const USERS_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Waits until there is a message for the client, or too many have waited.
 pub(super) async fn arrived(subscriber: &Option<Subscriber>) {
@@ -35,10 +30,9 @@ pub(super) async fn overrun(subscriber: &Option<Subscriber>) {
     }
 }
 
-/// Waits until the pause ends or changes. Without one, the command waits for the users, whose change wakes
-/// the connection, too.
+/// Waits until the pause ends or changes.
 pub(super) async fn pause_over(pauses: &mut watch::Receiver<Option<Pause>>, pause: Option<Pause>) {
-    let Some(pause) = pause else { return tokio::time::sleep(USERS_PATIENCE).await };
+    let Some(pause) = pause else { return };
     tokio::select! {
         biased;
         () = tokio::time::sleep_until(pause.until.into()) => {}

@@ -1,6 +1,7 @@
 //! The Redis protocol of one connection: parses commands, starts their handlers, and encodes their replies.
 
 mod counting;
+mod holds;
 mod listening;
 
 use std::future::Future;
@@ -18,7 +19,7 @@ use super::caching::Seen;
 use super::client::{Client, Fate, Order};
 use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::Encoder;
-use super::interrupts::{USERS_PATIENCE, arrived, overrun, pause_over, sighted};
+use super::interrupts::{arrived, overrun, pause_over, sighted};
 use super::operator::{Operator, unproven};
 use super::parser::{Args, Batch, Bounds, Parser};
 use super::reply::{count_read, encode_many, encode_one, large_value, write_error};
@@ -36,6 +37,7 @@ use crate::frontend::databases::Selected;
 use crate::frontend::keyspace::Keyspace;
 use crate::frontend::pipeline::{Pending, answer_of};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
+use crate::frontend::shared_state::StateCheck;
 use crate::frontend::stats::{Ended, Tally};
 use crate::pool::weight_of;
 
@@ -78,6 +80,7 @@ pub(super) struct Resp {
     is_gone: bool,
     /// Changes of the users since the subscriptions were checked.
     users: watch::Receiver<u64>,
+    state_check: StateCheck,
 }
 
 /// A started command whose reply is not encoded yet.
@@ -138,6 +141,7 @@ impl ClientProtocol for Resp {
             deliveries: Vec::new(),
             has_yielded: false,
             is_gone: false,
+            state_check: StateCheck::default(),
         }
     }
 
@@ -189,12 +193,13 @@ impl ClientProtocol for Resp {
     }
 
     fn has_failed_write(&self) -> bool {
-        self.client.order.is_broken
+        self.client.order.is_broken || self.state_check.has_failed()
     }
 
     fn forget_failures(&mut self) {
         self.client.order.is_broken = false;
         self.client.order.has_waited = false;
+        self.state_check.forget_failure();
     }
 
     fn end(&mut self, halt: Halt) -> Halt {
@@ -250,25 +255,23 @@ impl ClientProtocol for Resp {
             pipeline.closing = true;
             return ControlFlow::Continue(());
         }
-        let session = &self.client.session;
-        let is_admitted = match &mut self.operator {
-            Some(operator) => operator.admits(&self.server, session, command, args),
-            None => true,
-        };
-        if !is_admitted {
+        let (server, session) = (&self.server, &self.client.session);
+        if self.operator.as_mut().is_some_and(|operator| !operator.admits(server, session, command, args)) {
             self.refuse_client(pipeline);
             return ControlFlow::Continue(());
         }
         let at_hand = (self.server.as_ref(), &self.client);
         let is_paused = self.pause.is_some_and(|pause| commands::is_paused(pause, at_hand, command, args));
         self.client.registered.show_as_paused(is_paused);
-        let awaits_users =
-            command.is_some_and(|it| commands::awaits_users(self.server.access(), &self.client, it));
-        if is_paused || awaits_users && pipeline.age() < USERS_PATIENCE {
+        if is_paused {
             return ControlFlow::Break(Halt::Paused);
         }
-        if command.is_some_and(|command| command.uses_databases) && !self.client.database.enter(&self.user) {
+        if self.is_held(command, pipeline) {
             return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
+        }
+        // The node may have caught up since the connection looked at its session.
+        if self.has_ended() {
+            return ControlFlow::Continue(());
         }
         self.client.is_untouched = commands::is_untouched(&self.server, &self.client, command);
         if self.client.is_untouched && !(pipeline.is_empty() && self.client.order.slice.is_empty()) {
@@ -285,17 +288,14 @@ impl ClientProtocol for Resp {
             (&self.server, &mut self.client),
             pipeline,
         )?;
-        if let Some(command) = command {
-            if !std::mem::take(&mut self.has_yielded)
-                && sequence::yields(command, args, &self.server, &self.client)
-            {
-                (self.client.follows_writes, self.client.order.is_pipelined) = (false, false);
-                return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
-            }
-            // In other databases the arguments are not the stored keys.
-            if self.client.database.is_plain() {
-                self.prefetch(command);
-            }
+        let yields = |command| sequence::yields(command, args, &self.server, &self.client);
+        if command.is_some() && !std::mem::take(&mut self.has_yielded) && command.is_some_and(yields) {
+            (self.client.follows_writes, self.client.order.is_pipelined) = (false, false);
+            return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
+        }
+        // In other databases the arguments are not the stored keys.
+        if let Some(command) = command.filter(|_| self.client.database.is_plain()) {
+            self.prefetch(command);
         }
         self.start_next(command, pipeline);
         ControlFlow::Continue(())
@@ -304,14 +304,10 @@ impl ClientProtocol for Resp {
     /// Runs the current command to its end before any other starts. No command is in flight.
     async fn run_alone(&mut self, pipeline: &mut Pipeline) {
         let Some(command) = self.batch.current().map(|args| TABLE.find(args)) else { return };
-        let mut unready = None;
-        if command.is_none_or(|command| !command.uses_databases) {
-            self.user.leave();
-        } else if !self.client.database.enter(&self.user) {
-            // The command starts again under the current numbering.
-            let Err(failure) = commands::renew(&mut self.client, &mut self.user).await else { return };
-            unready = Some(failure);
-        }
+        let unready = match self.end_hold(command).await {
+            Some(Ok(())) => return,
+            held => held.and_then(Result::err),
+        };
         let Some(args) = self.batch.current() else { return };
         if unready.is_none()
             && command.is_some_and(|command| !command.is_barrier(args) || command.blocks(args))
@@ -433,6 +429,16 @@ impl ClientProtocol for Resp {
             self.client.order.slice.presence().end();
         }
         self.client.blocked.iter().for_each(|blocked| blocked.0.hang_up(departure));
+    }
+
+    fn holds_messages(&self) -> bool {
+        self.has_unchecked_messages()
+    }
+
+    async fn check_listener(&mut self, pipeline: &mut Pipeline) {
+        if self.server.keyspace.wait_current(true).await.is_err() {
+            self.end_listening(pipeline);
+        }
     }
 
     fn push_messages(&mut self, pipeline: &mut Pipeline) {

@@ -18,6 +18,7 @@ use crate::access::Access;
 use crate::data::{Driver, Monitors, Sequencer};
 use crate::databases::Directory;
 use crate::documents::{Document, DocumentName};
+use crate::frontend::bugs::FrontEndBug;
 use crate::frontend::clients::Clients;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::databases::directory_of;
@@ -129,7 +130,7 @@ impl ServerState {
     }
 
     /// Changes a document that all nodes share: `edit` returns its new text, and a result for the caller.
-    /// Repeats `edit` if others changed the document meanwhile.
+    /// Repeats `edit` if others changed the document meanwhile. Returns once the text holds on every node.
     ///
     /// # Errors
     /// That of `edit`, or the outcome is unknown.
@@ -142,7 +143,7 @@ impl ServerState {
             let present = self.keyspace.document(name);
             let (since, before) = (present.since, present.text.clone());
             let (text, result) = edit(present).await?;
-            let written = text == before || {
+            let written = text == before && FrontEndBug::EqualTextIsWritten.is_planted() || {
                 let written = self.keyspace.write_document(name, since, text).await;
                 written.map_err(|error| format!("ERR {error}"))?
             };

@@ -145,7 +145,6 @@ async fn change_shared<T>(
     // The next command of this client finds the change, too.
     let written = server.keyspace.document(DocumentName::Users);
     access.adopt(written.since, &written.text).map_err(error)?;
-    other_nodes::await_users(server, written.since).await;
     Ok(done)
 }
 

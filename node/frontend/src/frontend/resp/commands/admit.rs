@@ -49,7 +49,9 @@ pub(in crate::frontend::resp) fn reject(
     refusal: Refusal,
 ) -> Handled {
     context.client.fate = Fate::Rejected;
-    Err(transactions::not_admitted(context, command, refusal))
+    // EXEC keeps the code of the refusal, by which clients decide to retry.
+    transactions::not_admitted(context, command, refusal.clone());
+    Err(refusal)
 }
 
 /// Checks a command and its keys before it runs or is queued.

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use caskade_commands::flags;
-
 use super::client_list::{describe, printable};
 use super::cluster::{is_standalone, mode};
 use super::command::Command;
@@ -11,9 +9,8 @@ use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error};
 use super::pubsub::topics_of;
 use super::roles::chosen_master;
-use crate::access::{Access, Asked, Denied, KeyAccess, Login, LoginError, Session, USERS_IN_DOUBT};
+use crate::access::{Access, Asked, Denied, KeyAccess, Login, LoginError, Session};
 use crate::frontend::resp::REDIS_VERSION;
-use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::Protocol;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
@@ -39,10 +36,6 @@ pub(super) fn check(command: &Command, context: &Context<'_>, args: Args<'_>) ->
     if access.is_free(&client.session) {
         return Ok(());
     }
-    if awaits_users(access, client, command) {
-        let fork = context.server.keyspace.status().fork.map(|text| format!("; {text}"));
-        return Err(format!("TRYAGAIN {USERS_IN_DOUBT}{}", fork.unwrap_or_default()).into());
-    }
     // Backups need this answer, also those of users whose rules are older than the command. It shows no key.
     if args.len() == 1 && command.name == "cask.databases" && access.is_admitted(&client.session) {
         return Ok(());
@@ -52,16 +45,6 @@ pub(super) fn check(command: &Command, context: &Context<'_>, args: Args<'_>) ->
     access.check(&client.session, &asked, keys, || describe(context))?;
     let topics = topics_of(command.name, args);
     access.check_channels(&client.session, &asked, &topics, || describe(context)).map_err(Refusal::from)
-}
-
-/// Returns whether a command must not run by users that may be outdated. Stale reads may.
-#[inline]
-pub(in crate::frontend::resp) fn awaits_users(access: &Access, client: &Client, command: &Command) -> bool {
-    access.is_in_doubt()
-        && access.is_admitted(&client.session)
-        && (command.writes()
-            || command.group == "scripting"
-            || command.has(flags::READONLY) && !client.readonly)
 }
 
 /// Returns whether a session may run a command, whose arity fits. Logs no denial.

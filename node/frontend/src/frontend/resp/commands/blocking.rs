@@ -181,6 +181,12 @@ impl Task {
                 turn = waiter.turn() => Some(turn),
                 () = self.until_claimable(blocking) => None,
             };
+            // The client may have lost its rights while this node was cut off.
+            if !self.server.keyspace.is_current()
+                && let Err(failure) = self.server.keyspace.wait_current(false).await
+            {
+                return Some(Ended::Refused(failure.into()));
+            }
             if !self.user.enter() {
                 return None;
             }

@@ -45,6 +45,7 @@ mod memory;
 mod migrate;
 mod moment;
 mod monitor;
+mod needs;
 mod other_nodes;
 mod parameter;
 mod pause;
@@ -74,7 +75,6 @@ mod watch;
 mod whole;
 
 pub(super) use self::admit::{handle, reject};
-pub(super) use self::auth::awaits_users;
 pub(super) use self::command::Command;
 pub(super) use self::context::{Context, Handled, Reply};
 pub(super) use self::databases::renew;
@@ -83,6 +83,7 @@ pub(super) use self::gets::answer_gets;
 pub(super) use self::keys::is_untouched;
 pub(super) use self::latency::key_for_slowlog;
 pub(super) use self::monitor::write as write_sightings;
+pub(super) use self::needs::need;
 pub(super) use self::other_nodes::answer as answer_other_nodes;
 #[cfg(feature = "internals")]
 pub use self::parameter::parameter_of;

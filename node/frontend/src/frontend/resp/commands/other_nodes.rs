@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -21,16 +20,11 @@ use crate::documents::DocumentName;
 use crate::frontend::resp::parser::OwnedArgs;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
-use crate::id::Epoch;
 use crate::kv::parse_integer;
 use crate::script::Script;
 
 /// The parameter that CONFIG SET changes on all nodes.
 pub(super) const EVENTS: &str = "notify-keyspace-events";
-/// Time for which a change of the users waits until the other nodes apply it, and the pause between two
-/// questions.
-const USERS_TIMEOUT: Duration = Duration::from_secs(3);
-const USERS_PAUSE: Duration = Duration::from_millis(5);
 
 /// Lets this node answer the others, and takes on the events that clients have asked them for.
 pub(in crate::frontend::resp) fn answer(server: &Arc<ServerState>) {
@@ -249,16 +243,4 @@ pub(super) async fn select(server: &ServerState, words: Vec<Bytes>, names_one: b
 /// Lets the other nodes notify these events, too.
 pub(super) async fn set_events(server: &ServerState, events: String) -> Result<(), Refusal> {
     tell_others(server, vec!["events".into(), events.into()]).await
-}
-
-/// Waits until the other nodes apply the users of this epoch, so that no right outlasts the reply that ends
-/// it. A node that is silent, or does not know the question, applies them when it receives them.
-pub(super) async fn await_users(server: &ServerState, since: Epoch) {
-    let is_behind = |epoch: &Bytes| parse_integer(epoch).is_some_and(|epoch| epoch.cast_unsigned() < since);
-    let applied = async {
-        while ask_others(server, vec!["users".into()]).await.iter().flatten().any(is_behind) {
-            tokio::time::sleep(USERS_PAUSE).await;
-        }
-    };
-    drop(tokio::time::timeout(USERS_TIMEOUT, applied).await);
 }

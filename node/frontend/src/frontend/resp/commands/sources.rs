@@ -9,6 +9,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::future::ready;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use caskade_engine::history::HistoryLimits;
@@ -86,7 +87,11 @@ pub(super) fn shared_values(document: &Document) -> SharedSettings {
 }
 
 /// Applies the settings of the node and of the cluster, now and after each change.
-pub(in crate::frontend::resp) async fn follow(server: &ServerState) -> Infallible {
+pub(in crate::frontend::resp) async fn follow(server: &Arc<ServerState>) -> Infallible {
+    let weak = Arc::downgrade(server);
+    server
+        .keyspace
+        .on_shared_change(Box::new(move || weak.upgrade().iter().for_each(|it| refresh(it, |_| {}))));
     let mut configured = server.front_end.configured.clone();
     loop {
         configured.mark_unchanged();

@@ -13,11 +13,23 @@ impl Resp {
         self.has_ended() || !topics.all(|topic| self.client.session.user().may_hear(topic))
     }
 
+    /// Returns whether the client may get messages, and the node may lack a change of its rights.
+    #[inline]
+    pub(super) fn has_unchecked_messages(&self) -> bool {
+        let has_messages = self.client.subscriber.as_ref().is_some_and(|it| it.waiting_bytes() > 0);
+        (has_messages || self.client.monitor.is_some()) && !self.server.keyspace.is_current()
+    }
+
+    /// Drops the messages of the client, and closes its connection.
+    pub(super) fn end_listening(&mut self, pipeline: &mut Pipeline) {
+        (self.client.subscriber, self.client.monitor, pipeline.closing) = (None, None, true);
+        self.hang_up(Departure::Gone);
+    }
+
     /// Writes what the client gets as a monitor or a subscriber.
     pub(super) fn push_published(&mut self, pipeline: &mut Pipeline) {
         if self.is_listening() && self.has_lost_rights() {
-            (self.client.subscriber, self.client.monitor, pipeline.closing) = (None, None, true);
-            self.hang_up(Departure::Gone);
+            self.end_listening(pipeline);
         }
         if let Some(monitor) = self.client.monitor.as_ref().filter(|_| !pipeline.is_output_full()) {
             let mut to = Encoder::new(&mut pipeline.output, self.client.protocol);
