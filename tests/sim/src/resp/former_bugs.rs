@@ -14,6 +14,7 @@ mod recoveries;
 mod replication;
 mod requests;
 mod restores;
+mod shared_state;
 mod standby;
 mod two_disks;
 
@@ -98,6 +99,11 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     ClusterBug::FormerPrimaryStays => recoveries::leaving_node_dies_before_its_hand_overs,
     MemberBug::CopyTakesPlace => recoveries::copy_starts_while_its_original_is_down,
     MemberBug::CopyJudgesItself => recoveries::copy_becomes_the_coordinator,
+    MemberBug::AcknowledgesBeforeNodes => shared_state::each_change_meets_a_node_that_lags,
+    MemberBug::LeaseIgnoresChanges => shared_state::user_is_deleted_while_a_node_with_a_lease_lags,
+    MemberBug::OutdatedLoginLasts => shared_state::former_password_logs_in_at_a_node_that_lags,
+    FrontEndBug::ServesWithoutLease => shared_state::first_password_meets_a_node_without_its_coordinator,
+    FrontEndBug::EqualTextIsWritten => shared_state::former_library_is_loaded_at_a_node_that_lags,
     TransferBug::FinishPastHeldWriters => standby::move_holds_the_writers_during_finish,
     TransferBug::PushesIdleTombstones => standby::database_moves_and_returns_between_two_pulls,
     TransferBug::NewPasswordAtRetry => standby::answer_to_the_creation_of_the_user_is_lost,
