@@ -108,6 +108,7 @@ fn state(cause: &str) -> &str {
         "down" => "down",
         "damaged" => "store damaged",
         "records" => "records damaged",
+        "older" => "older directory",
         other => other,
     }
 }
@@ -144,6 +145,11 @@ fn meaning(group: &[&GivenUpPartition], status: &Status) -> String {
             "node {holder} found its store damaged when it started (epoch {since}). Any key may be missing; \
              the uncertain ones are there, and may be older than they should be. All are answered as they \
              are afterwards\n"
+        ),
+        "older" => format!(
+            "node {holder} has only the records of an older copy of a data directory. Keys may be absent or \
+             older afterwards, and a key that is written before the other copies are merged loses their \
+             writes\n"
         ),
         _ => format!(
             "node {holder} has damaged records that no other copy holds. Their keys are deleted; a \

@@ -261,7 +261,8 @@ pub struct GivenUpPartition {
     /// Which partition.
     pub partition: u16,
     /// `down` (the node of the last complete copy is down), `damaged` (its store lost records, it is not
-    /// known which) or `records` (the records that are damaged are known).
+    /// known which), `records` (the records that are damaged are known) or `older` (a directory went back,
+    /// and other copies are not merged yet).
     pub cause: String,
     /// The node with the last complete copy (a PeerId).
     pub holder: String,

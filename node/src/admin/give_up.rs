@@ -208,7 +208,7 @@ impl Admin {
     /// Makes the primaries delete the keys of damaged records; returns those that may have some left.
     async fn remove_damaged_records(&self, losses: &[Loss]) -> Vec<NodeId> {
         let mut by_node: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
-        for loss in losses.iter().filter(|loss| loss.cause != Cause::Down) {
+        for loss in losses.iter().filter(|loss| matches!(loss.cause, Cause::Damaged | Cause::Records)) {
             by_node.entry(loss.holder).or_default().push(loss.partition);
         }
         let mut left = Vec::new();
@@ -246,7 +246,7 @@ fn losses(
     named: Option<&BTreeSet<Partition>>,
     damages: &Damages,
 ) -> Result<Vec<Loss>, String> {
-    let mut losses = Vec::new();
+    let (mut losses, awaited) = (Vec::new(), state.awaited());
     for (partition, placed) in state.partitions() {
         if named.is_some_and(|named| !named.contains(&partition)) {
             continue;
@@ -255,6 +255,7 @@ fn losses(
         let cause = match damages.get(&partition) {
             _ if !state.is_up(holder) => Cause::Down,
             Some(damage) if damage.lacks => Cause::Damaged,
+            _ if awaited.contains_key(&partition) => Cause::Older,
             Some(damage) if damage.records_total > 0 => Cause::Records,
             _ if named.is_none() => continue,
             _ => {
@@ -352,6 +353,7 @@ fn row(
             Cause::Down => "down",
             Cause::Damaged => "damaged",
             Cause::Records => "records",
+            Cause::Older => "older",
         }
         .to_owned(),
         holder: loss.holder.to_string(),

@@ -2,6 +2,7 @@
 //! needed.
 
 mod impostors;
+mod older_directory;
 mod replacement;
 mod sequences;
 mod two_disks;

@@ -63,6 +63,7 @@ impl ClusterState {
         self.release_former_primaries();
         self.name_stand_ins(epoch);
         self.name_witnesses(epoch);
+        self.follow_awaited(epoch);
         let absences = self.follow_absences(former, epoch);
         self.finish_plan(&absences);
     }

@@ -12,5 +12,7 @@ caskade_engine::planted_bugs! {
         WitnessStandsAside,
         /// Without zones, the ring puts both copies of a partition on one machine.
         CopiesShareMachine,
+        /// R17: a last in-sync replica that went back serves before the other copies are merged.
+        OlderCopyServes,
     }
 }

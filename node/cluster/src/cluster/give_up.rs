@@ -1,7 +1,7 @@
 //! Serves a partition without its last complete copy, because an operator accepts the loss of the writes that
 //! only this copy has.
 //!
-//! Two cases, as [`Cause`] names them:
+//! The cases, as [`Cause`] names them:
 //!
 //! - The copy is on a node that is down, and stays down. The best of the other copies on nodes that are up,
 //!   or an empty one, becomes the partition's in-sync set under a new term. The lost copy is assigned again:
@@ -10,6 +10,7 @@
 //! - The copy is on a node that is up, and its store is damaged. The copy stays the partition's base and
 //!   counts as complete from now on: its node answers for every key with the records that its store still
 //!   has.
+//! - The copy went back. It serves without the [awaited](super::awaited) copies, which are merged later.
 //!
 //! All other copies become [`OlderGeneration`]: the primary orders what only they hold
 //! again, before it makes them equal to itself. Pure and deterministic. Rejects a partition whose last
@@ -20,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::absence::Absences;
+use super::awaited::Awaited;
 use super::state::{
     Cause, ClusterState, Loss, Member, MemberStatus, OlderGeneration, PartitionState, Rejected, Replica,
     ReplicaRole, StandIn,
@@ -32,8 +34,9 @@ impl ClusterState {
         if losses.is_empty() {
             return Err("no partition is named".to_owned());
         }
+        let awaited = self.awaited();
         for loss in losses {
-            self.check_loss(loss)?;
+            self.check_loss(loss, &awaited)?;
         }
         let former = self.partitions.clone();
         let absences = self.absences();
@@ -41,17 +44,18 @@ impl ClusterState {
             let done = match loss.cause {
                 Cause::Down => self.give_up_lost(loss, &absences, epoch),
                 Cause::Damaged => self.give_up_damaged(loss, epoch),
-                Cause::Records => Ok(()),
+                Cause::Records | Cause::Older => Ok(()),
             };
             if let Err(reason) = done {
                 self.partitions = former;
                 return Err(reason);
             }
         }
+        self.give_up_awaited(losses.iter().map(|loss| loss.partition), epoch);
         Ok(())
     }
 
-    fn check_loss(&self, loss: &Loss) -> Result<(), Rejected> {
+    fn check_loss(&self, loss: &Loss, awaited: &Awaited) -> Result<(), Rejected> {
         let Loss { partition, term, holder, incarnation, cause } = *loss;
         let state = self.partition(partition).ok_or_else(|| format!("there is no partition {partition}"))?;
         let (name, up) = (self.name_of(holder), self.is_up(holder));
@@ -72,12 +76,15 @@ impl ClusterState {
                 "partition {partition} has a complete copy on node {name}, which is up: there is nothing to \
                  give up"
             )),
-            Cause::Damaged | Cause::Records if !up => {
+            Cause::Damaged | Cause::Records | Cause::Older if !up => {
                 Err(format!("node {name} went down since: look at partition {partition} again"))
             }
             Cause::Damaged if !state.is_last_in_sync(holder) => Err(format!(
                 "partition {partition} has another complete copy by now, which the damaged one is restored \
                  from: there is nothing to give up"
+            )),
+            Cause::Older if !awaited.contains_key(&partition) => Err(format!(
+                "partition {partition} has merged its copies by now: there is nothing to give up"
             )),
             _ => Ok(()),
         }

@@ -3,6 +3,8 @@
 
 pub mod absence;
 mod apply;
+#[doc(hidden)]
+pub mod awaited;
 pub mod branch;
 #[doc(hidden)]
 pub mod bugs;

@@ -37,6 +37,8 @@ pub(super) const GIVEN_UP: u16 = 9;
 pub(super) const PREDECESSOR: u16 = 10;
 /// Number of the terms that began with a gap in the feed of changes.
 pub(super) const FEED_GAPS: u16 = 11;
+/// Number of the copies for which partitions wait after a directory went back.
+pub(super) const AWAITED: u16 = 14;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
 // `DocumentName::LIMITS` has number 17.
 

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 pub use caskade_api::{PROTOCOL_MAX, PROTOCOL_MIN};
 
-use super::state::{Announcement, Change, ClusterState, ProtocolVersion, Rejected};
+use super::state::{Announcement, Cause, Change, ClusterState, ProtocolVersion, Rejected};
 use crate::documents::DocumentName;
 use crate::id::Epoch;
 
@@ -35,6 +35,7 @@ impl Change {
             Self::WeighHomes { .. } | Self::Outdate { .. } => 4,
             Self::BeginTerm { .. } | Self::WriteAlone { .. } | Self::Reassembled { .. } => 5,
             Self::PublishAlone { .. } | Self::ReassembledWithGap { .. } => 6,
+            Self::GiveUp(losses) if losses.iter().any(|loss| loss.cause == Cause::Older) => 7,
             Self::Found { .. }
             | Self::Register(_)
             | Self::DeclareDown { .. }

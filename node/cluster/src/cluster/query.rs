@@ -147,9 +147,11 @@ impl ClusterState {
         self.count(|partition| self.is_moving(partition))
     }
 
-    /// Returns the number of partitions without a primary that is up: their requests wait, then fail.
+    /// Returns the number of partitions without a primary that is up, or that await a copy: their requests
+    /// wait, then fail.
     pub fn unavailable(&self) -> u32 {
-        self.count(|partition| !self.is_live_primary(partition))
+        let awaited = self.awaited();
+        self.count(|partition| !self.is_live_primary(partition) || awaited.contains_key(&partition))
     }
 
     /// Returns the fewest copies of a new write of any key: in-sync and syncing replicas on members that are

@@ -5,7 +5,8 @@
 //! is durable. So a start that finds a lower mark than its node ever reported is from an older copy.
 //!
 //! Such a copy decides nothing. Where it is the last in-sync replica, a complete replica takes its place;
-//! without one, the other copies are merged by value and never made equal to it first.
+//! without one, the other copies are merged by value and never made equal to it first. The partition
+//! [waits](super::awaited) for that.
 
 use std::sync::Arc;
 
@@ -161,6 +162,7 @@ impl ClusterState {
                 replica.syncing_since = epoch;
             }
         }
+        self.await_copies(trusted, epoch);
     }
 }
 

@@ -532,6 +532,10 @@ pub enum Cause {
     /// Its node is up, and it has records that no copy holds whole. The node deletes their keys after this is
     /// committed; the committed state stays as it is.
     Records,
+    /// Version 7: its node is up, but a directory went back, and the partition waits for the merge of other
+    /// copies.
+    #[doc(hidden)]
+    Older,
 }
 
 /// One partition that is given up, as the proposer saw it. Rejected unless all of it is unchanged.

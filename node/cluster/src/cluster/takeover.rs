@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::parts::{ABSENCES, GIVEN_UP};
+use super::parts::{ABSENCES, AWAITED, GIVEN_UP};
 use super::state::{
     ClusterState, MemberStatus, OlderGeneration, PartitionState, Rejected, Replica, ReplicaRole, TakenOver,
     Takeover,
@@ -152,6 +152,7 @@ impl ClusterState {
             // The lost side has continued without these records.
             state.remove_part(ABSENCES, None);
         }
+        state.remove_part(AWAITED, None);
         state.after_change(&state.former(), epoch);
         *self = state;
         Ok(())

@@ -158,6 +158,7 @@ fn warnings(state: &ClusterState) -> Vec<String> {
     }
     let mut warnings: Vec<String> = [
         unavailable(state),
+        awaited(state),
         one_copy_left(state),
         stood_in_for(state, false),
         stood_in_for(state, true),
@@ -202,6 +203,21 @@ fn unavailable(state: &ClusterState) -> Option<String> {
              see `caskctl partition give-up all`",
             counted(count, "partition"),
             named(state, &waited_for),
+        )
+    })
+}
+
+/// Warns of partitions that wait for newer copies than their primary's.
+fn awaited(state: &ClusterState) -> Option<String> {
+    let awaited = state.awaited();
+    let nodes = BTreeSet::from_iter(awaited.values().flatten().copied());
+    (!nodes.is_empty()).then(|| {
+        format!(
+            "{} unavailable: a node has started from a copy of its data directory, and newer writes may be \
+             on {}. Requests for their keys wait until these are merged, or fail. Start the nodes that are \
+             down; if one is lost, see `caskctl partition give-up all`",
+            counted(awaited.len() as u32, "partition"),
+            named(state, &nodes),
         )
     })
 }

@@ -33,6 +33,8 @@ pub(crate) enum Assignment {
         tails: Vec<NodeId>,
         /// Whether it must commit the start of its term before it serves.
         awaits_start: bool,
+        /// Whether it must merge other copies before it serves, because a directory went back (R17).
+        awaits_merge: bool,
         alone: Alone,
         /// The number for which `auto` stands in `min_replicas_to_write`.
         followers_by_default: usize,
@@ -74,6 +76,7 @@ impl Assignment {
         node: NodeId,
         partition: Partition,
         absence: Option<&Absence>,
+        awaits_merge: bool,
     ) -> Self {
         let Some(entry) = state.partition(partition) else { return Self::Idle };
         let Some(replica) = entry.replica(node) else { return Self::Idle };
@@ -84,6 +87,7 @@ impl Assignment {
                 followers: followers(state, node, partition),
                 tails: tails(state, node, partition),
                 awaits_start: absence.is_some_and(|absence| absence.awaits_start(entry)),
+                awaits_merge,
                 alone: Alone::of(state, entry, absence),
                 followers_by_default: state.followers_by_default(partition),
             },
@@ -160,14 +164,15 @@ mod tests {
     #[test]
     fn each_node_has_the_role_that_the_state_names() {
         let state = restarted(StoreCondition::Whole, &[]);
-        let Assignment::Primary { term, followers, .. } = Assignment::of(&state, node(1), 7, None) else {
+        let Assignment::Primary { term, followers, .. } = Assignment::of(&state, node(1), 7, None, false)
+        else {
             panic!("the founder is in-sync");
         };
         assert!(followers.iter().map(|copy| (copy.name.node, copy.in_sync)).eq([(node(2), false)]));
         let assigned = state.partition(7).and_then(|entry| entry.replica(node(2))).unwrap().assigned;
         let follows = Assignment::Replica { term, primary: node(1), assigned };
-        assert_eq!(Assignment::of(&state, node(2), 7, None), follows);
-        assert_eq!(Assignment::of(&state, node(3), 7, None), Assignment::Idle);
+        assert_eq!(Assignment::of(&state, node(2), 7, None, false), follows);
+        assert_eq!(Assignment::of(&state, node(3), 7, None, false), Assignment::Idle);
     }
 
     #[test]

@@ -39,6 +39,8 @@ const HAND_OVER_PAUSE_MS: u64 = 1_000;
 pub(crate) enum Phase {
     /// Recovers the writes of former terms; does not serve yet.
     Recovering,
+    /// Merges the copies that the committed state awaits; does not serve yet (rule R17).
+    Merging,
     /// Serves requests.
     Serving,
     /// Gives the partition up: serves no requests, completes pending writes, never resumes by itself
@@ -56,7 +58,7 @@ pub(crate) struct Primary<A, W, D> {
     term: Term,
     phase: Phase,
     /// The steps before it serves, until they are done.
-    recovery: Option<Recovery>,
+    pub(super) recovery: Option<Recovery>,
     /// When the hand-over is proposed again, if one is due; milliseconds of the monotonic clock.
     hand_over_ms: Option<u64>,
     /// If a flush has stopped it: the time up to which the requests of its receipts may be repeated.
@@ -587,12 +589,13 @@ impl<A, W, D> Primary<A, W, D> {
 
     /// Begins the next step of the recovery. Serves after the last one, unless it was stopped meanwhile.
     fn recover(&mut self) {
-        let Some(recovery) = self.recovery.as_mut().filter(|_| self.phase == Phase::Recovering) else {
+        let Some(recovery) = self.recovery.as_mut().filter(|_| self.phase != Phase::Stopped) else {
             return;
         };
         match recovery.next(&self.followers) {
             Next::Wait => {}
             Next::Begin(step) => self.actions.push(PrimaryAction::Recover(step)),
+            Next::Merge => self.phase = Phase::Merging,
             Next::Serve => {
                 (self.phase, self.recovery) = (Phase::Serving, None);
                 self.actions.push(PrimaryAction::NoteProgress);

@@ -2,9 +2,10 @@
 //!
 //! It first fetches the writes that its store lost and only syncing replicas have (R5). Then it waits until
 //! the appends of its former roles have ended, because the former primary may have acknowledged their
-//! records. While a copy is absent, it then commits the start of its term (R30). Last it makes the copy of
-//! each in-sync replica equal to its own. Invariants: one step runs at a time. A step that failed is repeated
-//! after a pause, until a committed state ends the term.
+//! records. While a copy is absent, it then commits the start of its term (R30). Then it makes the copy of
+//! each in-sync replica equal to its own. Last it waits for the merge of the copies that are awaited (R17).
+//! Invariants: one step runs at a time. A step that failed is repeated after a pause, until a committed state
+//! ends the term.
 
 use super::follower::Follower;
 use crate::id::NodeId;
@@ -39,6 +40,8 @@ pub(super) enum Next {
     Wait,
     /// It begins a step.
     Begin(RecoveryStep),
+    /// Its steps are done, and the primary may merge the awaited copies.
+    Merge,
     /// It has ended: the primary may serve.
     Serve,
 }
@@ -52,6 +55,8 @@ enum Step {
     Paused {
         until_ms: u64,
     },
+    /// No step is left. A copy that becomes in-sync from now on is equal already.
+    Done,
 }
 
 /// The steps before a new primary serves.
@@ -65,14 +70,16 @@ pub(crate) struct Recovery {
     reconciled: Vec<NodeId>,
     /// Whether the start of the term is still to be committed.
     awaits_start: bool,
+    /// Whether the committed state awaits the merge of other copies. Such a wait begins with a new term.
+    pub(super) awaits_merge: bool,
     step: Step,
 }
 
 impl Recovery {
     /// Creates a recovery that begins with the tails of these nodes. `appending`: appends of this node's
     /// former roles are pending.
-    pub(crate) fn new(tails: Vec<NodeId>, appending: bool, awaits_start: bool) -> Self {
-        Self { tails, appending, awaits_start, reconciled: Vec::new(), step: Step::Due }
+    pub(crate) fn new(tails: Vec<NodeId>, appending: bool, awaits_start: bool, awaits_merge: bool) -> Self {
+        Self { tails, appending, awaits_start, awaits_merge, reconciled: Vec::new(), step: Step::Due }
     }
 
     /// Returns whether this store still lacks records that syncing replicas have (R5), or the start of
@@ -93,12 +100,18 @@ impl Recovery {
 
     /// Returns the in-sync replicas whose copies may still differ from the primary's.
     pub(super) fn unreconciled(&self, followers: &[Follower]) -> Vec<NodeId> {
+        if self.step == Step::Done {
+            return Vec::new();
+        }
         let in_sync = followers.iter().filter(|follower| follower.is_in_sync()).map(Follower::node);
         in_sync.filter(|node| !self.reconciled.contains(node)).collect()
     }
 
     /// Returns what to do now; a step that it returns counts as running.
     pub(super) fn next(&mut self, followers: &[Follower]) -> Next {
+        if self.step == Step::Done {
+            return if self.awaits_merge { Next::Merge } else { Next::Serve };
+        }
         if self.step != Step::Due {
             return Next::Wait;
         }
@@ -108,7 +121,10 @@ impl Recovery {
             None if self.awaits_start => RecoveryStep::BeginTerm,
             None => match self.unreconciled(followers).first() {
                 Some(node) => RecoveryStep::Reconcile(*node),
-                None => return Next::Serve,
+                None => {
+                    self.step = Step::Done;
+                    return self.next(followers);
+                }
             },
         };
         self.step = Step::Running;

@@ -53,10 +53,11 @@ impl<A, W, D, R> Role<A, W, D, R> {
                 return None;
             }
             (
-                Assignment::Primary { term, followers, alone, followers_by_default, .. },
+                Assignment::Primary { term, followers, alone, followers_by_default, awaits_merge, .. },
                 Self::Primary(primary),
             ) if primary.term() == term => {
                 primary.set_alone(alone, followers_by_default);
+                primary.recovery.iter_mut().for_each(|recovery| recovery.awaits_merge = awaits_merge);
                 primary.on_event(PrimaryEvent::Assigned(followers));
                 return None;
             }
@@ -72,6 +73,7 @@ impl<A, W, D, R> Role<A, W, D, R> {
                     followers,
                     tails,
                     awaits_start,
+                    awaits_merge,
                     alone,
                     followers_by_default,
                 },
@@ -80,8 +82,8 @@ impl<A, W, D, R> Role<A, W, D, R> {
                 let tails = if copy.tail_fetched { Vec::new() } else { tails };
                 let appending = copy.appends.is_any();
                 let differ = !settled && followers.iter().any(|follower| follower.in_sync);
-                let recovery = (appending || differ || awaits_start || !tails.is_empty())
-                    .then(|| Recovery::new(tails, appending, awaits_start));
+                let recovery = (appending || differ || awaits_start || awaits_merge || !tails.is_empty())
+                    .then(|| Recovery::new(tails, appending, awaits_start, awaits_merge));
                 let mut primary = Primary::new(term, recovery, sessions());
                 primary.set_alone(alone, followers_by_default);
                 primary.on_event(PrimaryEvent::Assigned(followers));

@@ -17,6 +17,11 @@ impl Differences<'_> {
                         values until then"
                         .to_owned(),
                     0 => "its copies are made equal to those of the other nodes".to_owned(),
+                    count if new.uses_protocol_7() => format!(
+                        "it has the last in-sync replica of {}, whose requests wait until the other copies \
+                         are merged by value; start the nodes that are down",
+                        counted(count as u32, "partition")
+                    ),
                     count => format!(
                         "it has the last in-sync replica of {}, which may lack writes until the other \
                          copies are merged by value; start the nodes that are down",
@@ -28,6 +33,7 @@ impl Differences<'_> {
                 self.report(Severity::Warning, Kind::Member, Some(node), message);
             }
         }
+        self.awaited_copies_given_up();
         let known: Vec<NodeId> = old.returning_from_branches().collect();
         for node in new.returning_from_branches().filter(|node| !known.contains(node)) {
             let name = self.name_of(node);
@@ -39,6 +45,25 @@ impl Differences<'_> {
             };
             let message = format!("{cause}: the records that only this node has are merged by value");
             self.report(Severity::Warning, Kind::Member, Some(node), message);
+        }
+    }
+
+    /// Reports the partitions that wait no longer for a copy which is still unmerged.
+    fn awaited_copies_given_up(&mut self) {
+        let (new, still) = (self.new, self.new.awaited());
+        let is_given_up = |partition, node: &NodeId| {
+            still.get(&partition).is_none_or(|nodes| !nodes.contains(node))
+                && new.partition(partition).and_then(|it| it.replica(*node)?.unmerged).is_some()
+        };
+        let mut former = self.old.awaited();
+        former.retain(|partition, nodes| nodes.iter().any(|node| is_given_up(*partition, node)));
+        if !former.is_empty() {
+            let message = format!(
+                "{} given up: clients may read older values until the other copies are merged. A key that is \
+                 written before that loses the writes of these copies",
+                counted(former.len() as u32, "partition")
+            );
+            self.report(Severity::Error, Kind::Failover, None, message);
         }
     }
 }

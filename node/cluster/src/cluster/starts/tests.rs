@@ -5,7 +5,7 @@ use caskade_engine::slots::all_partitions;
 
 use super::super::lineage::STRETCHES_MAX;
 use super::super::samples::{after, cluster_of, converge, incarnation_of, node, restarted, without};
-use super::super::state::Change;
+use super::super::state::{Cause, Change, Loss, Verdict};
 use super::*;
 use crate::documents::DocumentName;
 
@@ -103,4 +103,30 @@ fn copies_of_a_lost_branch_stay_until_they_are_merged_and_then_start_empty() {
     assert!(state.replicas_on(node(1)).all(|(_, replica)| replica.assigned > first_epoch));
     converge(&mut state);
     assert!(all_partitions().all(|partition| state.converged(partition)));
+}
+
+/// Returns a pair in which node 1 is down, and node 2 has started from an older directory.
+fn gone_back_alone() -> ClusterState {
+    started(&restarted(&without(&started(&cluster_of(2), 2, 10), 1), 2), 2, 3)
+}
+
+#[test]
+fn older_last_copy_waits_until_the_other_one_is_merged() {
+    let mut state = gone_back_alone();
+    assert_eq!(state.unavailable() as usize, all_partitions().len());
+    state = restarted(&state, 1);
+    assert_eq!(state.unavailable() as usize, all_partitions().len());
+    converge(&mut state);
+    assert_eq!(state.unavailable(), 0);
+}
+
+#[test]
+fn give_up_ends_the_wait_of_its_partition_and_keeps_the_copy_for_a_merge() {
+    let mut state = gone_back_alone();
+    let (term, incarnation) = (state.partitions[7].term, incarnation_of(&state, node(2)));
+    let loss = Loss { partition: 7, term, holder: node(2), incarnation, cause: Cause::Older };
+    state = after(&state, [Change::GiveUp(vec![loss])]);
+    assert_eq!(state.unavailable() as usize, all_partitions().len() - 1);
+    assert_eq!(unmerged_on(&state, 1), all_partitions().len());
+    assert_ne!(state.apply(&[Change::GiveUp(vec![loss])]), [Verdict::Applied]);
 }

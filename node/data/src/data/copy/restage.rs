@@ -59,7 +59,8 @@ impl Transfers {
         loop {
             let room = !self.shared.has_many_writes();
             let done = self.cells.with_primary(partition, term, |primary| {
-                if primary.phase() != Phase::Serving || primary.last() + records as u64 > SEQUENCE_MAX {
+                let may_write = matches!(primary.phase(), Phase::Serving | Phase::Merging);
+                if !may_write || primary.last() + records as u64 > SEQUENCE_MAX {
                     return Err(CopyError::Void);
                 }
                 let has_room = room && primary.pending_len() < self.shared.limits.pending_max;

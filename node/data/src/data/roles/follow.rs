@@ -115,22 +115,25 @@ impl Roles {
         changed.extend(
             all_partitions().filter(|it| writes_alone(&absences, *it) != writes_alone(&former.absences, *it)),
         );
+        let (awaited, formerly) = (state.awaited(), former.state.awaited());
+        changed.extend(all_partitions().filter(|it| awaited.contains_key(it) != formerly.contains_key(it)));
         self.shared.redundancy.follow(&state);
         changed.extend(unadopted.iter().chain(&ended));
         changed.extend(self.set_unadopted(unadopted.clone()));
         let changed: Vec<Partition> = changed.into_iter().collect();
         let mut primaries = former.primaries.clone();
         for &partition in &changed {
+            let awaits_merge = awaited.contains_key(&partition);
             let assignment = match takes_part {
                 // A partition that could not be adopted for lack of space does not affect the others.
                 Some(_) if !unadopted.contains(&partition) => {
-                    Assignment::of(&state, self.shared.node, partition, absences.of(partition))
+                    Assignment::of(&state, self.shared.node, partition, absences.of(partition), awaits_merge)
                 }
                 _ => Assignment::Idle,
             };
             self.assume(partition, assignment);
             if let Some(primary) = primaries.get_mut(usize::from(partition)) {
-                *primary = live_primary(&state, partition);
+                *primary = live_primary(&state, partition).filter(|_| !awaits_merge);
             }
         }
         self.shared.view.replace(View {

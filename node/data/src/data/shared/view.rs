@@ -22,7 +22,7 @@ pub(crate) struct View {
     pub(crate) feed_gaps: FeedGaps,
     /// Incarnation under which this node holds its roles; `None`: it holds no role.
     pub(crate) takes_part: Option<Incarnation>,
-    /// The live primary of each partition.
+    /// The live primary of each partition, unless that awaits the merge of other copies.
     pub(crate) primaries: Vec<Option<NodeId>>,
 }
 

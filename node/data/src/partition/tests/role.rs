@@ -84,6 +84,7 @@ fn assignment(args: &mut ArgumentConsumer<'_>) -> Fallible<Assignment> {
             settled: args.take_key("settled").is_some(),
             tails: args.take_key("tails").map(node).transpose()?.into_iter().collect(),
             awaits_start: args.take_key("awaits_start").is_some(),
+            awaits_merge: false,
             alone: if args.take_key("needs_follower").is_some() { Alone::Asks } else { Alone::Publishes },
             followers_by_default: 0,
             followers: copies(args)?,
