@@ -16,5 +16,7 @@ caskade_engine::planted_bugs! {
         LeaseIgnoresChanges,
         /// R9: a log-in under a former password lasts after its node has caught up.
         OutdatedLoginLasts,
+        /// R17: a copy of a stopped node's directory registers at another address, because it is not older.
+        FreshCopyTakesPlace,
     }
 }

@@ -16,13 +16,14 @@ use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::bugs::MemberBug;
 use super::marks::Marks;
 use crate::api::STORE_FOLDER;
 use crate::cluster::starts::Mark;
 use crate::cluster::state::ClusterState;
 use crate::config::Settings;
 use crate::control::{ControlAnswer, ControlRequest, Envelope, Moved, ask};
-use crate::id::NodeId;
+use crate::id::{Incarnation, NodeId};
 use crate::identity::{ClusterSecret, Identity};
 use crate::lifecycle::Refusal;
 use crate::net::{NetError, Network};
@@ -33,10 +34,28 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ASKED_MAX: usize = 4;
 /// Name of the store's metadata entry that marks a directory which has found its original running.
 const COPY_NOTE: &str = "copy";
+/// The remedies for a copy that is not meant to replace its original.
+const OTHER_USES: &str = "To make a separate cluster of copied directories, give all copies a new \
+    --cluster-secret-file. To add a node to the running cluster, start it with an empty --data-dir";
 
 /// Returns whether a member announces other addresses than those with which it is registered.
 pub(super) fn has_moved(state: &ClusterState, node: NodeId, addrs: &[String]) -> bool {
     state.member(node).is_some_and(|member| member.announcement.peer_addrs != addrs)
+}
+
+/// Returns the mark that a member at new addresses presents to its judges, who reject it if they know a
+/// higher one. A copy of a stopped node has the mark of its original. So only a directory that has kept its
+/// files and one of its addresses, as beside a new network interface, presents more than the lowest mark.
+pub(super) fn presented_mark(
+    state: &ClusterState,
+    (node, incarnation): (NodeId, Incarnation),
+    addrs: &[String],
+    marks: &Marks,
+) -> Mark {
+    let registered = state.member(node).map_or(&[][..], |member| &member.announcement.peer_addrs);
+    let has_stayed = !marks.is_copy() && addrs.iter().any(|addr| registered.contains(addr));
+    let is_evidence = has_stayed || MemberBug::FreshCopyTakesPlace.is_planted();
+    Mark { incarnation, count: if is_evidence { marks.found().unwrap_or(u64::MAX) } else { 0 } }
 }
 
 /// The progress of a process with the check of its [relocation](super::relocation).
@@ -125,11 +144,11 @@ impl StartingDirectory<'_> {
         if !running_at(network, state, self.settings.bootstrap.iter().collect()).await.is_empty() {
             return Ok(());
         }
-        let count = Marks::load(self.engine, &self.settings.data_dir).found().unwrap_or(u64::MAX);
-        moved.apart = Some(Mark { incarnation: identity.incarnation, count });
+        let marks = Marks::load(self.engine, &self.settings.data_dir);
+        moved.apart = Some(presented_mark(state, (node, identity.incarnation), self.addrs, &marks));
         for (peer, addr) in running {
             if let Some(ControlAnswer::Refused(_)) = ask_moved(network, peer, &moved).await {
-                return Err(older_directory(&format!("the cluster at {addr}"), &state.name_of(node)).into());
+                return Err(unproven_move(&format!("the cluster at {addr}"), &state.name_of(node)).into());
             }
         }
         Ok(())
@@ -202,18 +221,18 @@ async fn ask_moved(network: &Network, peer: NodeId, moved: &Moved) -> Option<Con
     ask(&network.peers(), peer, &question, ANSWER_TIMEOUT).await.ok()
 }
 
-/// Returns the refusal of a directory of which `judge` knows a newer one.
-pub(super) fn older_directory(judge: &str, name: &str) -> Refusal {
-    refusal(&format!(
-        "{judge} knows a newer directory of node {name}, at another address, and --bootstrap names none of \
-         its running nodes (add one if you restore that node on purpose)"
+/// Returns the refusal of a directory whose node `judge` knows at another address.
+pub(super) fn unproven_move(judge: &str, name: &str) -> Refusal {
+    Refusal::Final(format!(
+        "this data directory may be a copy: {judge} knows node {name} at another address, and --bootstrap \
+         names none of its running nodes. This node does not start. No data was changed. To move or restore \
+         that node on purpose, add a running node to --bootstrap. {OTHER_USES}"
     ))
 }
 
 fn refusal(evidence: &str) -> Refusal {
     Refusal::Final(format!(
-        "this data directory is a copy: {evidence}. This node does not start. No data was changed. To make a \
-         separate cluster of copied directories, give all copies a new --cluster-secret-file. To add a node \
-         to the running cluster, start it with an empty --data-dir"
+        "this data directory is a copy: {evidence}. This node does not start. No data was changed. \
+         {OTHER_USES}"
     ))
 }

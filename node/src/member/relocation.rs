@@ -1,7 +1,7 @@
 //! Lets the coordinator judge a member that starts at another address, before that start is registered.
 //!
-//! A directory that is older than the cluster's knowledge of its node is a restore or a copy. At another
-//! address it joins only if its bootstrap list names a running member, which shows the operator's intent. The
+//! A directory at another address may be a copy, which no mark reveals if its original has not run since. So
+//! it joins only if its bootstrap list names a running member, which shows the operator's intent. The
 //! search for the [original](super::original) asks the same, but reaches nobody while the cluster is down.
 
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use super::Member;
 use super::bugs::MemberBug;
-use super::original::{Relocation, has_moved, older_directory};
+use super::original::{Relocation, has_moved, presented_mark, unproven_move};
 use crate::api::Event;
 use crate::cluster::starts::Mark;
 use crate::control::{ControlAnswer, ControlRequest, Moved};
@@ -43,8 +43,8 @@ impl Member {
             {
                 return Err("it has a new address, and no bootstrap peer has answered yet".to_owned());
             }
-            let mark =
-                Mark { incarnation: self.incarnation(), count: self.marks.found().unwrap_or(u64::MAX) };
+            let own = (self.id, self.incarnation());
+            let mark = presented_mark(&self.topology.state(), own, self.addresses.own(), &self.marks);
             let addr = self.addresses.own().first().cloned().unwrap_or_default();
             let question = ControlRequest::Moved(Moved { node: self.id, addr, apart: Some(mark) });
             let asking =
@@ -56,7 +56,7 @@ impl Member {
                     && !self.is_registered_here()
                 {
                     let judge = format!("node {}", self.name_of(*judge));
-                    self.lifecycle.refuse(older_directory(&judge, &self.name_of(self.id)));
+                    self.lifecycle.refuse(unproven_move(&judge, &self.name_of(self.id)));
                     return Err(reason.clone());
                 }
             }
@@ -102,7 +102,8 @@ impl Member {
         }
         let message = format!(
             "a copy of the data directory of node {} was started at {addr:.ADDR_CHARS_MAX$}, and has stopped \
-             without any effect; give the copies their own cluster secret",
+             without any effect; give copies their own cluster secret, and give a node that moves a running \
+             member as --bootstrap",
             state.name_of(*node)
         );
         self.events.add(Event {

@@ -363,6 +363,7 @@ async fn forward(to: String) -> Result<u16> {
 #[test]
 fn nodes_behind_a_port_mapping_are_reached_at_their_advertised_addresses() {
     with_cluster(Builder::new(3).arg("--redirect", "moved"), LIMIT, async |cluster| {
+        bootstrap_through_all(cluster);
         let mut mapped = Vec::new();
         for index in 0..3 {
             let node = cluster.node_mut(index)?;

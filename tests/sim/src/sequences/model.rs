@@ -217,7 +217,7 @@ impl Model {
         let role =
             |at: usize| self.follower(at).and(self.entry().replica(id(at))).map(|replica| replica.role);
         match event {
-            Event::Write(_) => self.primary().is_some(),
+            Event::Write(_) => self.serving().is_some(),
             Event::StopUnderWrites(_) | Event::Stop(_) | Event::Leave(_) => self.has_majority(),
             Event::RebuildDelayEnds => {
                 self.has_majority() && self.state.members.keys().any(|node| !self.state.is_up(*node))
@@ -354,7 +354,7 @@ impl Model {
     }
 
     fn check_served(&self, excused: u32) -> Result<(), String> {
-        let Some((at, _)) = self.primary() else { return Ok(()) };
+        let Some((at, _)) = self.serving() else { return Ok(()) };
         let lacking = (self.machines[at].disk.writes | excused).trailing_ones();
         if lacking < self.writes {
             return Err(format!("the primary lacks write {lacking}: {}", self.entry()));
@@ -363,7 +363,7 @@ impl Model {
     }
 
     fn write(&mut self, change: KeyChange) -> Result<(), String> {
-        let Some((at, primary)) = self.primary() else { return Ok(()) };
+        let Some((at, primary)) = self.serving() else { return Ok(()) };
         let followers = Vec::from_iter(self.entry().followers().map(|replica| number(replica.node)));
         if followers.is_empty() && !self.layout.writes_alone && self.state.uses_protocol_7() {
             return self.check_refusal();
@@ -575,7 +575,9 @@ impl Model {
         // The node follows no state between the two.
         self.state.apply(&[Change::Register(announcement)]);
         self.commit(&[Change::Started(started)]);
-        self.may_lack |= is_copy && self.entry().primary() == Some(id(at));
+        // The primary waits for the other copies, which have every write unless one had no second disk.
+        let regains_all = self.state.uses_protocol_7() && self.exposed == 0 && self.layout.losses == 1;
+        self.may_lack |= is_copy && self.entry().primary() == Some(id(at)) && !regains_all;
     }
 
     /// Commits the start of a term, and a hand-over that is due.
@@ -620,7 +622,12 @@ impl Model {
         2 * self.voters.iter().filter(|voter| self.machines[number(**voter)].runs).count() > self.voters.len()
     }
 
-    /// Returns the machine that serves the partition.
+    /// Returns the primary, unless it waits for the merge of other copies.
+    fn serving(&self) -> Option<(usize, PrimaryRef)> {
+        self.primary().filter(|_| !self.state.awaited().contains_key(&PARTITION))
+    }
+
+    /// Returns the machine that orders the writes of the partition.
     fn primary(&self) -> Option<(usize, PrimaryRef)> {
         let at = self.entry().primary().map(number).filter(|at| self.acts(*at) && self.has_majority())?;
         Some((

@@ -172,8 +172,8 @@ pub(super) async fn copy_starts_while_its_original_is_down(
     let has_joined = registered() != before;
     demand(is_refused && !has_joined, || "the copy has taken the place of its original".to_owned())?;
 
-    // The original may move, because it is not older.
     cluster.apply(&[Fault::Kill(node)]);
+    cluster.world().nodes[node].place = node;
     cluster.world().nodes[node].disk = original;
     cluster.wait_whole().await?;
     check_all(&cluster, node, "kept").await

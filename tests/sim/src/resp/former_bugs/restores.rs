@@ -11,6 +11,7 @@ use super::cluster::{SceneCluster, Traces, sleep_ms};
 use crate::faults::Fault;
 use crate::resp::reply::Reply;
 use crate::resp::stage::demand;
+use crate::run::start_copy;
 
 /// Time in which the other nodes learn that a directory has changed, in milliseconds.
 const REPORTED_MS: u64 = 4_000;
@@ -51,7 +52,10 @@ pub(super) async fn restored_primary_commits_before_the_votes_return(
     rng: &mut StdRng,
     traces: &Traces,
 ) -> Result<(), String> {
-    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let mut settings = Settings::default();
+    // From peer protocol 7 on, the restored primary would serve only after a give-up.
+    settings.protocol_max = 6;
+    let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
     let stand_in = cluster.coordinator();
     let (key, [restored, base]) = cluster.key_beside_coordinator();
     let find = |copies: [usize; 2]| {
@@ -82,4 +86,51 @@ pub(super) async fn restored_primary_commits_before_the_votes_return(
     cluster.wait_whole().await?;
     let found = cluster.ask(stand_in, &format!("MGET {key} {decider}")).await?;
     demand(found.texts() == ["new", "new"], || format!("an acknowledged transaction leaves {found:?}"))
+}
+
+pub(super) async fn copy_of_a_stopped_node_starts_elsewhere(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let (key, [node, _]) = cluster.key_beside_coordinator();
+    cluster.ask(node, &format!("SET {key} kept")).await?;
+    sleep_ms(REPORTED_MS).await;
+    cluster.stop(node).await?;
+    let copy = cluster.world().nodes[node].disk.killed();
+    start_copy(&cluster.site.world, node, copy, false).await?;
+    cluster.wait_whole().await?;
+    let found = cluster.ask(node, &format!("MGET {key}")).await?;
+    demand(found.texts() == ["kept"], || format!("the original returns with {found:?}"))
+}
+
+pub(super) async fn last_copy_goes_back_while_a_node_is_down(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let entry = cluster.coordinator();
+    let (key, [restored, absent]) = cluster.key_beside_coordinator();
+    let increment = format!("INCR {key}");
+    cluster.ask(entry, &increment).await?;
+    sleep_ms(REPORTED_MS).await;
+    let copy = cluster.world().copy_directory(restored);
+    cluster.ask(entry, &increment).await?;
+    sleep_ms(REPORTED_MS).await;
+    cluster.stop(absent).await?;
+    sleep_ms(REPORTED_MS).await;
+
+    cluster.apply(&[Fault::Kill(restored)]);
+    cluster.world().restore_directory(restored, copy);
+    cluster.apply(&[Fault::Restart(restored)]);
+    sleep_ms(2 * REPORTED_MS).await;
+    let mut acknowledged = 2;
+    for node in [entry, restored] {
+        acknowledged += u32::from(cluster.ask(node, &increment).await.is_ok());
+    }
+    cluster.wait_whole().await?;
+    let found = cluster.ask(entry, &format!("MGET {key}")).await?;
+    demand(found.texts() == [acknowledged.to_string()], || {
+        format!("{acknowledged} acknowledged increments leave {found:?}")
+    })
 }

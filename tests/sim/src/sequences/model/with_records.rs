@@ -31,7 +31,7 @@ impl Model {
     }
 
     pub(super) fn crash_amid_write(&mut self, reached: u8) {
-        let Some(group) = self.write_group() else { return };
+        let Some(group) = self.serving().and(self.write_group()) else { return };
         let acting =
             (0..self.machines.len()).filter(|at| self.acts(*at)).fold(0, |bits: u8, at| bits | 1 << at);
         if self.reconcile_in_sync(&group)
