@@ -92,7 +92,7 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
     }
     let start = start_in_place_of(lost, 0, status);
     let command = replace(&quoted(given_name(lost).unwrap_or(&lost.client_addr)));
-    // Its former settings may name no peer, as those of a founder do. It would then found a second cluster.
+    // Its former settings may name no peer, as those of a founder do. It would then not start.
     let in_place = live_peer(status).filter(|_| status.protocol >= 5).map_or_else(String::new, |peer| {
         format!(
             "\nif only its disk is lost, start it with its settings, an empty data directory and --bootstrap \
@@ -215,12 +215,18 @@ fn given_name(member: &MemberStatus) -> Option<&str> {
 
 /// Returns `HOST:PORT` of a member's peer port, preferably one that other machines reach.
 fn peer_address(member: &MemberStatus) -> Option<String> {
+    peer_address_among(&member.peer_addrs)
+}
+
+/// Returns `HOST:PORT` of one of these multiaddrs, preferably one that other machines reach.
+#[doc(hidden)]
+pub fn peer_address_among(multiaddrs: &[String]) -> Option<String> {
     let address = |multiaddr: &String| match multiaddr.split('/').collect::<Vec<_>>()[..] {
         ["", "ip6", host, "tcp", port, ..] => Some(format!("[{host}]:{port}")),
         ["", _, host, "tcp", port, ..] => Some(format!("{host}:{port}")),
         _ => None,
     };
-    member.peer_addrs.iter().filter_map(address).min_by_key(|address| loopback(address).is_some())
+    multiaddrs.iter().filter_map(address).min_by_key(|address| loopback(address).is_some())
 }
 
 fn loopback(address: &str) -> Option<SocketAddr> {
@@ -243,15 +249,6 @@ impl Ports {
         let next = |of: SocketAddr| Some(SocketAddr::new(of.ip(), of.port().checked_add(PORT_STEP)?));
         Some(Self { clients: next(self.clients)?, peers: next(self.peers)? })
     }
-}
-
-/// Returns the cause and the remedy for a bootstrap list of so many nodes without `bootstrap_expect`.
-pub fn for_unguarded_founding(listed: usize) -> (String, String) {
-    let cause = format!(
-        "bootstrap lists {listed} nodes, but bootstrap_expect is not set: if the first of them loses its \
-         disk while the others are down, it founds a second cluster"
-    );
-    (cause, format!("set bootstrap_expect = {listed} on all nodes"))
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ fn is_over(host: &Host, since_ms: u64, length: Duration) -> bool {
 }
 
 impl Member {
-    /// Dials every bootstrap address for as long as the node runs.
+    /// Dials every bootstrap address, and those of unreached members, for as long as the node runs.
     pub(crate) async fn run_bootstrap(self: Arc<Self>, network: Network) {
         let bootstrap = self.settings.bootstrap.clone();
         let follow = bootstrap.iter().map(|addr| {
@@ -108,9 +108,7 @@ impl Member {
                 }
             }
         });
-        futures::future::join_all(follow).await;
-        // Without bootstrap peers this task has no work.
-        std::future::pending().await
+        futures::future::join(futures::future::join_all(follow), self.claim_addresses(&network)).await;
     }
 
     async fn follow(&self, network: &Network, place: &mut Place<'_>) {

@@ -5,7 +5,7 @@
 //! other, at least one sees the other's claim. The node with the higher id then stands back.
 //!
 //! A peer that may run and does not answer prevents the founding: it may claim, or have a cluster. A
-//! peer that does not run may have a cluster too, which only `bootstrap_expect` rules out.
+//! peer that does not run may have a cluster too, so all must answer unless `bootstrap_expect` is lower.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ pub(super) enum Peer {
 /// One node's part in the choice.
 pub(super) struct Founding {
     own: NodeId,
-    /// Number of nodes that must answer in each round, including this one.
+    /// Number of nodes that must answer in each round, including this one; 0: all of the list.
     expected: usize,
     claims: bool,
     /// Consecutive rounds in which this node claimed and met no obstacle.
@@ -65,7 +65,7 @@ impl Founding {
         let all_wait = peers.iter().all(|peer| matches!(peer, Peer::Itself | Peer::Waits(_)));
         let is_candidate =
             peers.first() == Some(&Peer::Itself) || (all_wait && peers.contains(&Peer::Itself));
-        let are_enough = self.answering(peers) >= self.expected;
+        let are_enough = self.answering(peers) >= self.expected(peers);
         let is_clear = are_enough && !peers.iter().any(|peer| matches!(peer, Peer::Silent | Peer::Claims(_)));
         let yields = peers.iter().any(|peer| matches!(peer, Peer::Claims(other) if *other < self.own));
         // The claim counts only if the peers could see it before they were asked.
@@ -79,15 +79,22 @@ impl Founding {
         let answering = self.answering(peers);
         let is_first = peers.first() == Some(&Peer::Itself);
         let all_answer = !peers.iter().any(|peer| matches!(peer, Peer::Absent | Peer::Silent));
-        if peers.contains(&Peer::Itself) && answering < self.expected {
-            Wait::EmptyNodes { answering, expected: self.expected }
-        } else if is_first && peers.contains(&Peer::Silent) {
+        let expected = self.expected(peers);
+        if is_first && peers.contains(&Peer::Silent) {
             Wait::SilentPeer
+        } else if peers.contains(&Peer::Itself) && answering < expected {
+            Wait::EmptyNodes { answering, expected }
         } else if is_first || all_answer || peers.iter().any(|peer| matches!(peer, Peer::Claims(_))) {
             Wait::Joining
         } else {
             Wait::Bootstrap
         }
+    }
+
+    /// Returns the number of nodes that must answer. An address without an answer counts as a further node.
+    fn expected(&self, peers: &[Peer]) -> usize {
+        let missing = peers.iter().filter(|peer| matches!(peer, Peer::Absent | Peer::Silent)).count();
+        if self.expected == 0 { self.answering(peers) + missing } else { self.expected }
     }
 
     /// Returns the number of nodes that answered, including this one. Two addresses may lead to one node.
@@ -176,9 +183,19 @@ mod tests {
     }
 
     #[test]
-    fn first_node_founds_beside_absent_peers_and_never_beside_a_silent_one() {
+    fn by_default_every_listed_address_must_answer() {
         let founds = |peers: &[Peer]| {
-            let mut founding = Founding::new(NodeId::from_bytes([1; 32]), 0);
+            let mut founding = Founding::new(NodeId::from_bytes([8; 32]), 0);
+            (0..10).any(|_| founding.founds_after(peers))
+        };
+        assert!(!founds(&[Peer::Itself, Peer::Absent, waits(2)]));
+        assert!(founds(&[Peer::Itself]) && founds(&[Peer::Itself, Peer::Itself, waits(2), waits(2)]));
+    }
+
+    #[test]
+    fn node_that_expects_only_itself_founds_beside_absent_peers_and_never_beside_a_silent_one() {
+        let founds = |peers: &[Peer]| {
+            let mut founding = Founding::new(NodeId::from_bytes([1; 32]), 1);
             (0..10).any(|_| founding.founds_after(peers))
         };
         assert!(founds(&[Peer::Itself, Peer::Absent, waits(2)]));

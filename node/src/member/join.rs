@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use caskade_api::advice::peer_address_among;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
@@ -14,7 +15,7 @@ use crate::config::Settings;
 use crate::control::{ControlAnswer, ControlRequest, Envelope, ask};
 use crate::frontend::starting::{Start, Wait};
 use crate::id::{ClusterId, NodeId};
-use crate::net::{DialError, Network};
+use crate::net::{DialError, Network, Peers};
 
 /// Time limit for a bootstrap peer to introduce itself.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
@@ -109,7 +110,7 @@ pub(crate) async fn find_cluster(
                     tracing::warn!(
                         ?silent,
                         "this node founds no cluster while bootstrap peers neither answer nor refuse the \
-                         connection: they may have one; start them, or start this node without --bootstrap"
+                         connection: they may have one; start them, or correct --bootstrap"
                     );
                 }
                 // Not for the first rounds: nodes that start together find each other within a second.
@@ -178,7 +179,7 @@ pub(crate) async fn check_cluster(
                 tracing::warn!(
                     addr,
                     "a node at the address of a member has founded another cluster, probably after the loss \
-                     of its disk; this node ignores it; set bootstrap_expect to prevent that"
+                     of its disk; this node ignores it"
                 );
                 return Ok(None);
             }
@@ -197,7 +198,7 @@ pub(crate) async fn check_cluster(
 }
 
 /// Returns whether one of these nodes of another cluster has an address of a member.
-fn shares_address(state: &ClusterState, others: &[(NodeId, Vec<String>)]) -> bool {
+pub(super) fn shares_address(state: &ClusterState, others: &[(NodeId, Vec<String>)]) -> bool {
     let mut own = state.members.values().flat_map(|member| &member.announcement.peer_addrs);
     own.any(|addr| others.iter().any(|(_, addrs)| addrs.contains(addr)))
 }
@@ -221,9 +222,25 @@ pub(super) fn founded_by_mistake(addr: &str, real: ClusterId) -> String {
     format!(
         "this node is of a second cluster, which was founded while the nodes of cluster {real} were down; \
          one of them runs at {addr}. This node stops, and keeps its files with the writes that it has taken. \
-         Move its data directory away and start it again: it then joins that cluster. Set bootstrap_expect \
-         on all nodes to prevent this"
+         Move its data directory away and start it with `--bootstrap {addr}`: it then joins that cluster. To \
+         keep both clusters, give this node another --peer-listen"
     )
+}
+
+/// Asks a connected peer for its cluster; `None` if it has none, or does not answer.
+pub(super) async fn introduction_of(peers: &Peers, peer: NodeId) -> Option<Introduction> {
+    match ask(peers, peer, &Envelope::without_state(ControlRequest::Hello), HELLO_TIMEOUT).await.ok()? {
+        ControlAnswer::Hello { cluster_id, coordinator, members } => {
+            Some(Introduction { cluster_id: cluster_id?, coordinator, members })
+        }
+        _ => None,
+    }
+}
+
+/// Returns the peer address of one of these members, as an operator writes it.
+pub(super) fn address_of(node: NodeId, members: &[(NodeId, Vec<String>)]) -> String {
+    let addr = members.iter().find(|(id, _)| *id == node).and_then(|(_, addrs)| peer_address_among(addrs));
+    addr.unwrap_or_else(|| "HOST:PEER_PORT".to_owned())
 }
 
 /// Result of asking one bootstrap peer.
@@ -268,7 +285,7 @@ async fn ask_round(network: &Network, bootstrap: &[String]) -> Result<Round, Joi
 /// Result of [`greet`].
 pub(crate) enum Greeted {
     /// A node admitted the connection; with its cluster, if it has one.
-    Node(Option<ClusterId>),
+    Node(Option<Introduction>),
     /// No node answered at the address.
     Nobody,
 }
@@ -276,7 +293,7 @@ pub(crate) enum Greeted {
 /// Dials one address, and asks the node there for its cluster.
 pub(crate) async fn greet(network: &Network, addr: &str) -> Result<Greeted, JoinError> {
     Ok(match ask_one(network, addr).await? {
-        Asked::Found(introduction) => Greeted::Node(Some(introduction.cluster_id)),
+        Asked::Found(introduction) => Greeted::Node(Some(introduction)),
         Asked::Nobody(Peer::Absent | Peer::Silent) => Greeted::Nobody,
         Asked::Nobody(Peer::Itself | Peer::Claims(_) | Peer::Waits(_)) => Greeted::Node(None),
     })

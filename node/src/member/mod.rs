@@ -6,7 +6,8 @@
 //! join again. Addresses: [`addresses`] (announced ones), [`address_book`] (those of other nodes),
 //! [`bootstrap`] (found again after all nodes have moved), [`client_port`] (given by mistake). Also
 //! [`clocks`] (cluster time, wrong wall clocks), [`overdue_disk`], [`events`], [`row`]. New nodes choose one
-//! founder ([`founding`]). Each [`start`] is compared with the [`marks`] of its directory. The reports
+//! founder ([`founding`]), unless a running cluster has a [`claim`] to its address.
+//! Each [`start`] is compared with the [`marks`] of its directory. The reports
 //! also carry the sizes of the [`homes`]. A node at a new address first looks for its [`original`], and
 //! then asks the coordinator to admit its [`relocation`]. A weak store may have lost its [`unsynced`] writes.
 //! Requests wait while the node may lack a change of the [`shared_state`].
@@ -17,6 +18,7 @@ mod announcement;
 mod applied;
 mod bootstrap;
 mod bugs;
+pub(crate) mod claim;
 pub(crate) mod client_port;
 mod clocks;
 mod crashes;

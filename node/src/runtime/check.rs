@@ -1,7 +1,7 @@
 //! `caskd check`: finds what would prevent or hinder a start with the present settings. Changes nothing.
 
 use caskade_api::doctor::{self, Finding, Severity};
-use caskade_api::{advice, machine};
+use caskade_api::machine;
 
 use super::preflight;
 use crate::api::sorting::IndexSort;
@@ -19,10 +19,6 @@ pub(crate) fn examine(settings: &Settings, warnings: Vec<String>) -> Vec<Finding
     for (key, path) in readable_secrets(settings) {
         let remedy = "run `chmod o= FILE`; if others may have read it, change the secret";
         add("secret-readable", Severity::Warning, format!("every user can read {key} in {path}"), remedy);
-    }
-    if settings.bootstrap.len() > 1 && settings.bootstrap_expect == 0 {
-        let (cause, remedy) = advice::for_unguarded_founding(settings.bootstrap.len());
-        add("bootstrap-expect", Severity::Warning, cause, &remedy);
     }
     for warning in warnings {
         add("settings", Severity::Warning, warning, "change the setting, unless it is as you want it");

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Node;
 use crate::control::{ControlAnswer, ControlRequest, Descent, Envelope};
 use crate::id::NodeId;
+use crate::member::claim::claiming_cluster;
 use crate::net::{Class, Refused, Responder, wire};
 
 impl Node {
@@ -29,6 +30,10 @@ impl Node {
             self.control.note_refused(Refused::Message, from, &"a control message");
             return;
         };
+        if claiming_cluster(&envelope).is_some_and(|theirs| theirs != self.topology.state().cluster_id) {
+            let member = Arc::clone(&self.member);
+            self.host.spawn(async move { member.give_way_to(from).await });
+        }
         let node = Arc::clone(self);
         self.host.spawn(async move {
             let answer = node.answer_control(from, envelope, descent).await;

@@ -24,6 +24,7 @@ use crate::host::Host;
 use crate::id::{ClusterId, NodeId};
 use crate::identity::{ClusterSecret, Identity};
 use crate::lifecycle::Refusal;
+use crate::member::claim::Claims;
 use crate::member::join::{self, Introduction};
 use crate::member::store::{self, Past, Store};
 use crate::member::{announcement, client_addr, keep_connected, original, peer_addrs, rejoin_as_new};
@@ -110,7 +111,8 @@ impl Node {
         let client_addr = client_addr(&settings, listener)?;
         let peer_addrs = peer_addrs(&settings, &network).await;
         let addrs = (client_addr.as_str(), peer_addrs.as_slice());
-        let search = Search { settings: &settings, network: &network, topology: &topology, start };
+        let claims = &inbound.claims;
+        let search = Search { settings: &settings, network: &network, topology: &topology, start, claims };
         let joined =
             match join_cluster(search, (&identity, &secret), (&store, &engine), addrs, returning).await {
                 Ok(joined) => joined,
@@ -231,6 +233,7 @@ struct Search<'a> {
     network: &'a Network,
     topology: &'a Topology,
     start: &'a Start,
+    claims: &'a Claims,
 }
 
 /// Returns the state by which the only voter decides which members may have taken over.
@@ -260,7 +263,7 @@ async fn rule_out_takeover(
     engine: &replicated::Store,
     own: NodeId,
 ) -> anyhow::Result<()> {
-    let Search { settings, network, topology, start } = search;
+    let Search { settings, network, topology, start, .. } = search;
     let state = state_for_comparison(topology).await?;
     let data_dir = settings.data_dir.clone();
     let standing = state.standing(own).map(|standing| standing.under(settings.sync));
@@ -296,7 +299,7 @@ async fn join_cluster(
     addrs: (&str, &[String]),
     returning: Option<Returning>,
 ) -> anyhow::Result<Introduction> {
-    let Search { settings, network, topology, start } = search;
+    let Search { settings, network, topology, start, .. } = search;
     start.waits_for(Wait::Joining);
     let state = topology.state();
     if state.epoch > 0 {
@@ -338,6 +341,7 @@ async fn join_cluster(
         tracing::info!(cluster = %introduction.cluster_id, "this node joins a cluster");
         return Ok(introduction);
     }
+    search.claims.rule_out(network, settings).await?;
     let cluster_id = ClusterId::from_bytes(rand::random());
     store.claim(cluster_id, past)?;
     // The founder's store is empty.

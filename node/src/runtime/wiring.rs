@@ -11,6 +11,7 @@ use super::Node;
 use crate::control::{CONTROL_BYTES_MAX, ControlAnswer, ControlRequest, Descent, Envelope, envelope};
 use crate::id::NodeId;
 use crate::identity::ClusterSecret;
+use crate::member::claim::Claims;
 use crate::member::introduce_early;
 use crate::net::{Class, Handler, NetError, Network, NetworkConfig, Peers, Responder, wire};
 use crate::takeover::answer_early;
@@ -22,12 +23,15 @@ use crate::topology::{RaftTransport, Topology};
 pub(super) struct Inbound {
     pub(super) node: OnceLock<Arc<Node>>,
     pub(super) topology: OnceLock<Topology>,
+    pub(super) claims: Claims,
 }
 
 impl Inbound {
-    fn answer_early(&self, body: &[u8], reply: Responder) {
+    fn answer_early(&self, from: NodeId, body: &[u8], reply: Responder) {
+        let Some((envelope, _)) = Envelope::decode(body) else { return };
+        self.claims.note(from, &envelope);
         let Some(topology) = self.topology.get() else { return };
-        if let Some((Envelope { question: ControlRequest::Hello, .. }, _)) = Envelope::decode(body) {
+        if matches!(envelope.question, ControlRequest::Hello) {
             reply.send(wire::encode(&introduce_early(topology.node())).into());
         } else if let Some(answer) = answer_early(&topology.state(), body) {
             reply.send(answer);
@@ -39,7 +43,7 @@ impl Handler for Inbound {
     fn on_call(&self, from: NodeId, class: Class, body: Bytes, reply: Responder) {
         match self.node.get() {
             Some(node) => node.on_call(from, class, body, reply),
-            None if class == Class::Control => self.answer_early(&body, reply),
+            None if class == Class::Control => self.answer_early(from, &body, reply),
             None => {}
         }
     }

@@ -156,20 +156,19 @@ fn printed_advice_leads_from_a_dead_node_to_a_whole_cluster_of_the_former_size()
 }
 
 #[test]
-fn doctor_finds_a_founder_that_has_started_again_without_its_directory() {
+fn founder_without_its_directory_ends_and_the_doctor_names_its_way_back() {
     with_cluster(Builder::new(3), LIMIT, async |cluster| {
         let founder = cluster.node_mut(0)?;
         founder.kill9()?;
         std::fs::remove_dir_all(founder.data_dir())?;
-        founder.restart().await?;
+        founder.spawn()?;
+        let reason = founder.wait_end(SOON).await?.refusal()?;
+        ensure!(reason.contains("second cluster") && reason.contains("`--bootstrap "), "{reason}");
         let folder = tempfile::tempdir()?;
         let reader = Reader { folder: folder.path(), addr: cluster.node(1)?.addr() };
-        eventually("the doctor names the second cluster", SOON, async || {
+        eventually("the doctor names the way back", SOON, async || {
             let found = reader.asks("doctor").await?.stdout;
-            ensure!(
-                found.contains("a node of another cluster") && found.contains("stop that node"),
-                "{found}"
-            );
+            ensure!(found.contains("an empty data directory and --bootstrap"), "{found}");
             Ok(())
         })
         .await

@@ -10,9 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use caskade_api::backlog::Job;
 use caskade_api::capacity::{DatabaseLimit, Policy};
-use caskade_tests::{
-    Builder, Client, Cluster, Faketime, Program, binary, eventually, run, with_cluster, with_prepared,
-};
+use caskade_tests::{Builder, Client, Cluster, Faketime, Program, binary, eventually, run, with_cluster};
 use serde_json::{Value, json};
 
 use super::bootstrap::{caskd, write_private};
@@ -139,7 +137,6 @@ const PLANTED: &[(&str, Plant)] = &[
     ("node-behind", |of| of.status("/epoch", &json!(100_000))),
     ("under-replicated", |of| of.status("/partitions_under_replicated", &json!(9))),
     ("too-few-nodes", |of| of.status("/replication_factor", &json!(4))),
-    ("bootstrap-expect", |of| (0..3).try_for_each(|node| of.set_at(node, "bootstrap", "a:7901,b:7901"))),
     ("one-voter", |of| {
         (0..3).try_for_each(|node| {
             let members = of.at(node, "CASK.STATUS", "/members")?.as_array_mut().context("a list")?;
@@ -314,16 +311,10 @@ fn nothing_is_found_in_a_healthy_cluster_and_each_fault_in_its_answers() {
 #[test]
 fn advice_on_a_healthy_cluster_changes_the_exit_code_only_with_strict() {
     let builder = Builder::new(3).arg("--disk-low", "0").arg("--disk-minimum", "0");
-    // As in the operating guide: one list for all nodes, and no `bootstrap_expect`.
-    let share_list = |cluster: &mut Cluster| {
-        let list = Vec::from_iter(cluster.nodes().iter().map(|node| node.peer_addr())).join(",");
-        cluster.nodes_mut().iter_mut().for_each(|node| node.set_bootstrap(Some(list.clone())));
-        Ok(())
-    };
-    with_prepared(builder, LIMIT, share_list, async |cluster| {
+    with_cluster(builder.node_variable(2, "CASKADE_SENTINEL_MASTER", "other"), LIMIT, async |cluster| {
         ctl(cluster, &["wait", "healthy", "--timeout", "60s"]).await?;
         let shown = ctl(cluster, &["doctor"]).await?;
-        ensure!(shown.starts_with("advice: ") && shown.contains("(bootstrap-expect)"), "{shown}");
+        ensure!(shown.starts_with("advice: ") && shown.contains("(settings-differ)"), "{shown}");
         let found: Value = serde_json::from_str(&ctl(cluster, &["--json", "doctor"]).await?)?;
         ensure!(found[0]["severity"] == "warning" && found[0]["advice"] == true, "{found}");
 

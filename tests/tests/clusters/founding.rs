@@ -52,6 +52,7 @@ fn nodes_that_each_name_another_one_first_found_one_cluster() {
 fn first_node_founds_alone_and_no_second_one_founds_while_it_is_silent() {
     with_own_nodes(LIMIT, async || {
         let mut cluster = prepare(2, 0)?;
+        cluster.nodes_mut().iter_mut().for_each(|node| node.add_flags(&[("--bootstrap-expect", "1")]));
         cluster.node_mut(0)?.restart().await?;
         cluster.node_mut(0)?.pause()?;
         cluster.node_mut(1)?.spawn()?;

@@ -183,7 +183,7 @@ fn node_that_executes_itself_after_a_takeover_reports_no_stop() {
 #[test]
 fn machines_that_start_one_after_the_other_found_their_cluster() {
     with_own_nodes(LIMIT, async || {
-        let mut cluster = Builder::new(3).arg("--bootstrap-expect", "3").prepare()?;
+        let mut cluster = Builder::new(3).prepare()?;
         let list = Vec::from_iter(cluster.nodes().iter().map(Node::peer_addr)).join(",");
         let mut managers = Vec::new();
         for node in cluster.nodes_mut() {

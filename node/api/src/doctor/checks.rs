@@ -7,8 +7,7 @@ use super::Severity::{Error, Warning};
 use super::capacity::{cache_enlarges_backups, cache_shortens_history, database_full, database_near_limit};
 use super::examined::NEED_STANDALONE;
 use super::members::{
-    drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated, unguarded_founding,
-    writes_refused,
+    drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated, writes_refused,
 };
 use super::room::{copies_without_room, crash_loop, memory_full, memory_near_limit, rebuild_would_not_fit};
 use super::secret_change::{round_complete, round_open};
@@ -67,7 +66,6 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "under-replicated" Warning under_replicated;
     "too-few-nodes" Warning too_few_nodes;
     "one-voter" Warning one_voter;
-    "bootstrap-expect" Warning unguarded_founding;
     "one-zone" Warning one_zone:
         "add nodes in other zones, or correct the zones; see `caskctl plan zone --help`";
     "unbalanced" Warning unbalanced: "run `caskctl plan rebalance --commit`";
@@ -133,8 +131,8 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "foreign-peers" Warning foreign_peers:
         "look for nodes with another cluster secret; the log names their addresses";
     "other-cluster" Warning other_cluster:
-        "stop that node, whose address the log names; a node with an empty directory and no --bootstrap \
-         founds a cluster of its own, and keys that clients have written there are not in this one";
+        "stop that node, whose address the log names; the keys that clients have written there are not in \
+         this cluster";
     "guessed-passwords" Warning guessed_passwords:
         "find the clients with wrong passwords; the log names their addresses";
     "debug-commands" Warning debug_commands:

@@ -119,22 +119,6 @@ pub(super) fn one_voter(of: &Examined) -> Vec<Advised> {
     }]
 }
 
-/// A list that all members share begins with one of them. A node that lists only others founds no cluster.
-pub(super) fn unguarded_founding(of: &Examined) -> Vec<Advised> {
-    let is_unguarded = |id: &str| of.setting("bootstrap_expect").any(|setting| setting == (id, "0"));
-    let lists = Vec::from_iter(of.setting("bootstrap"));
-    // A lone member may be the founder of a second cluster.
-    let is_common = (lists.len() > 1 || of.status.members.len() == 1)
-        && lists.iter().all(|(_, list)| *list == lists[0].1);
-    let unguarded = lists.iter().filter(|(id, _)| is_common && is_unguarded(id));
-    let listed = unguarded.map(|(_, list)| list.split(',').count()).find(|listed| *listed > 1);
-    listed
-        .map(advice::for_unguarded_founding)
-        .map(|(cause, remedy)| Advised { cause, remedy })
-        .into_iter()
-        .collect()
-}
-
 pub(super) fn writes_refused(of: &Examined) -> Vec<Advised> {
     let demanded = of.setting("min_replicas_to_write").map(|(_, value)| of.status.followers_min(value));
     let followers = of.status.followers_among(of.status.members.iter().filter(|member| member.state == "up"));

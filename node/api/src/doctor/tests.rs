@@ -139,12 +139,6 @@ const PLANTED: &[(&str, Plant)] = &[
         of.status.copies_now = 3;
     }),
     ("one-voter", |of| drop(of.status.members.pop())),
-    ("bootstrap-expect", |of| {
-        for member in of.members.values_mut() {
-            member.settings.insert("bootstrap".into(), "a:7901,b:7901,c:7901".into());
-            member.settings.insert("bootstrap_expect".into(), "0".into());
-        }
-    }),
     ("one-zone", |of| of.ring.shares[2].zone = "b".into()),
     ("unbalanced", |of| of.ring.shares[1].copies = 1000),
     ("drained", |of| of.status.members[1].draining = true),

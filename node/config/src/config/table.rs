@@ -249,7 +249,7 @@ settings! {
     /// may be among them. Empty: found a new cluster, unless the data directory belongs to one.
     bootstrap: Vec<String>, Peers, Vec::new();
     /// Number of nodes of bootstrap that must answer, each without a cluster, before one of them founds a
-    /// cluster; this node counts. 0: the first node of bootstrap founds one if no other node answers.
+    /// cluster; this node counts. 0: all nodes of the list.
     bootstrap_expect: u32, Int(0..=1_000, "nodes"), 0;
     /// File with the secret that admits nodes to the cluster: mode 0600, the same content on every node. Not
     /// set: the node serves only this machine, unless insecure is set. Nodes on loopback share the secret of

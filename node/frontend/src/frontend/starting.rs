@@ -62,7 +62,7 @@ pub enum Wait {
     EmptyNodes {
         /// Number of nodes that answer, including this one.
         answering: usize,
-        /// The setting `bootstrap_expect`.
+        /// The setting `bootstrap_expect`, or else the number of the listed nodes.
         expected: usize,
     },
     /// The only voter waits for the node that may have taken over (rule R10).

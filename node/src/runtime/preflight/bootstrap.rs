@@ -16,7 +16,7 @@ use crate::config::Settings;
 use crate::id::ClusterId;
 use crate::identity::ClusterSecret;
 use crate::member::client_port::{self, ClientPort};
-use crate::member::join::{self, JoinError};
+use crate::member::join::{self, Introduction, JoinError};
 use crate::member::{rejoin_as_new, store};
 use crate::net::{Network, socket_addrs};
 use crate::runtime::secret::user_file;
@@ -45,6 +45,8 @@ pub(super) struct Survey {
     pub(super) obstacles: Vec<Obstacle>,
     /// One for each address, in their order.
     pub(super) peers: Vec<Meant>,
+    /// The peer addresses of all members of the cluster that answered, also of those that are down.
+    pub(super) member_addrs: Vec<String>,
 }
 
 /// Result of dialing one address.
@@ -53,7 +55,7 @@ struct Dialed {
     /// The obstacle, if the address is a port for clients.
     mistake: Option<Obstacle>,
     /// The cluster of the peer that was meant; `None` if none answered.
-    cluster: Result<Option<ClusterId>, JoinError>,
+    cluster: Result<Option<Introduction>, JoinError>,
 }
 
 /// Dials the bootstrap addresses of a new node, or of any node whose start `fails` already.
@@ -81,7 +83,8 @@ pub(super) async fn survey(settings: &Settings, local: &Local, fails: bool) -> S
 
 impl Survey {
     fn unchecked(settings: &Settings) -> Self {
-        Self { obstacles: Vec::new(), peers: settings.bootstrap.iter().cloned().map(Meant::Other).collect() }
+        let peers = settings.bootstrap.iter().cloned().map(Meant::Other).collect();
+        Self { obstacles: Vec::new(), peers, member_addrs: Vec::new() }
     }
 }
 
@@ -112,7 +115,8 @@ async fn dial_all(network: &Network, settings: &Settings, local: &Local, own: Op
                 }
                 survey.obstacles.push(obstacle);
             }
-            Ok(Some(theirs)) => {
+            Ok(Some(Introduction { cluster_id: theirs, members, .. })) => {
+                survey.member_addrs.extend(members.into_iter().flat_map(|(_, addrs)| addrs));
                 let own = own.filter(|own| *own != theirs.to_string());
                 survey.obstacles.extend(own.map(|own| other_cluster(settings, own, addr, theirs)));
                 if is_right {

@@ -88,12 +88,12 @@ fn report(
     settings: &Settings,
     conflicts: &[Problem],
     local: Local,
-    survey: Survey,
+    mut survey: Survey,
     command: CommandLine,
 ) -> NotStarted {
     let mut obstacles = local.obstacles;
-    obstacles.extend(survey.obstacles);
-    let proposal = Proposal::new(settings, &obstacles, &survey.peers, command, !conflicts.is_empty());
+    obstacles.append(&mut survey.obstacles);
+    let proposal = Proposal::new(settings, &obstacles, &survey, command, !conflicts.is_empty());
     let mut reasons: Vec<String> = conflicts.iter().map(Problem::to_string).collect();
     reasons.extend(obstacles.iter().map(Obstacle::to_string));
     NotStarted { reasons, proposal: proposal.map(|proposal| proposal.to_string()) }

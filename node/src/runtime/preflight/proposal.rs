@@ -1,12 +1,15 @@
 //! The command line that avoids the obstacles of a start, and the sentences that state what it does.
 //!
 //! Invariant: it changes only ports, the data directory and bootstrap addresses. It never opens a port to
-//! more machines, and never drops a secret.
+//! more machines, and never drops a secret. It never chooses the peer port of a member, because a new node
+//! there would take that member's place.
 
 use std::fmt;
 use std::net::SocketAddr;
 
-use super::bootstrap::{self, Meant};
+use caskade_api::advice::peer_address_among;
+
+use super::bootstrap::{self, Meant, Survey};
 use super::directory;
 use super::obstacle::{Fix, Obstacle};
 use super::ports::{self, Port};
@@ -24,6 +27,8 @@ pub(super) struct Proposal {
     is_new: bool,
     /// Whether no other node is among its bootstrap peers.
     is_alone: bool,
+    /// Whether it keeps a peer address that a member has.
+    is_at_member: bool,
 }
 
 impl Proposal {
@@ -31,10 +36,11 @@ impl Proposal {
     pub(super) fn new(
         settings: &Settings,
         obstacles: &[Obstacle],
-        peers: &[Meant],
+        survey: &Survey,
         mut command: CommandLine,
         has_conflicts: bool,
     ) -> Option<Self> {
+        let peers = &survey.peers;
         let is_by_hand = |obstacle: &Obstacle| matches!(obstacle.fix, Fix::ByHand);
         if obstacles.iter().filter(|obstacle| obstacle.prevents_start()).all(is_by_hand) {
             return None;
@@ -44,7 +50,8 @@ impl Proposal {
             command.set("data_dir", directory::unused_instead_of(&settings.data_dir)?.to_str()?.to_owned());
         }
         let mut own_peer_addr = settings.peer_listen;
-        for port in free_ports(settings, obstacles, peers)? {
+        let is_new = bootstrap::cluster_of(settings, obstacles).is_none();
+        for port in free_ports(settings, &ports_to_leave(settings, obstacles, survey, is_new), survey)? {
             command.set(port.key, port.address.to_string());
             is_partial |= !move_advertised(settings, port, &mut command);
             if port.is_for_peers() {
@@ -58,26 +65,48 @@ impl Proposal {
         Some(Self {
             command,
             is_partial,
-            is_new: bootstrap::cluster_of(settings, obstacles).is_none(),
+            is_new,
+            is_at_member: own_peer_addr == settings.peer_listen && is_at_member(settings, survey),
             is_alone: peers.iter().all(|peer| matches!(peer, Meant::Itself(_) | Meant::OwnClientPort)),
         })
     }
 }
 
-/// Returns free ports in the place of those that are taken.
-fn free_ports(settings: &Settings, obstacles: &[Obstacle], peers: &[Meant]) -> Option<Vec<Port>> {
-    let taken = obstacles.iter().filter_map(|obstacle| match obstacle.fix {
+/// Returns whether a member has the peer address of this node.
+fn is_at_member(settings: &Settings, survey: &Survey) -> bool {
+    let own = Port { key: "peer_listen", address: settings.peer_listen };
+    let mut addrs = survey.member_addrs.chunks(1).filter_map(|addr| peer_address_among(addr)?.parse().ok());
+    addrs.any(|addr| own.is_reached_at(addr))
+}
+
+/// Returns the ports that are taken. A new node that meets another node's directory or ports leaves all its
+/// ports, if they are free only because a member is down.
+fn ports_to_leave(settings: &Settings, obstacles: &[Obstacle], survey: &Survey, is_new: bool) -> Vec<Port> {
+    let taken = Vec::from_iter(obstacles.iter().filter_map(|obstacle| match obstacle.fix {
         Fix::Port(port) => Some(port),
         _ => None,
-    });
-    let mut reserved: Vec<u16> = Port::all(settings).iter().map(|port| port.address.port()).collect();
-    // The port of a peer that does not run yet is free. A node that took it would found a second cluster.
-    for peer in peers {
-        if let Meant::Other(addr) = peer {
-            reserved.extend(addr.split([':', '/']).filter_map(|part| part.parse::<u16>().ok()));
-        }
+    }));
+    let meets_other = |it: &Obstacle| it.prevents_start() && matches!(it.fix, Fix::Port(_) | Fix::DataDir);
+    let is_further_node = is_new && obstacles.iter().any(meets_other);
+    if is_further_node && !taken.iter().any(|port| port.is_for_peers()) && is_at_member(settings, survey) {
+        return Port::all(settings).into_iter().filter(|port| port.address.port() != 0).collect();
     }
-    ports::free_instead_of(&taken.collect::<Vec<_>>(), &reserved)
+    taken
+}
+
+/// Returns free ports in the place of these.
+fn free_ports(settings: &Settings, left: &[Port], survey: &Survey) -> Option<Vec<Port>> {
+    let mut reserved: Vec<u16> = Port::all(settings).iter().map(|port| port.address.port()).collect();
+    // The port of a peer that does not run is free. A node that took it would found a second cluster, or
+    // expel a member.
+    let listed = survey.peers.iter().filter_map(|peer| match peer {
+        Meant::Other(addr) => Some(addr),
+        _ => None,
+    });
+    for addr in listed.chain(&survey.member_addrs) {
+        reserved.extend(addr.split([':', '/']).filter_map(|part| part.parse::<u16>().ok()));
+    }
+    ports::free_instead_of(left, &reserved)
 }
 
 /// Lets the advertised address follow a port that moved, because it would lead to the program that has the
@@ -122,6 +151,9 @@ impl fmt::Display for Proposal {
         }
         let effect = match (self.is_new, self.is_alone) {
             (false, _) => "To start this node at other addresses, run:",
+            (true, false) if self.is_at_member => {
+                "A member has this peer address. If its directory is lost, take its place with:"
+            }
             (true, false) => "To join the cluster as a new node, run:",
             (true, true) => {
                 "To found a separate cluster, run this (to join one, give --bootstrap the peer address of \

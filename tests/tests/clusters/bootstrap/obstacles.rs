@@ -48,6 +48,30 @@ fn second_node_with_the_defaults_learns_all_obstacles_and_joins_by_the_pasted_li
 }
 
 #[test]
+fn pasted_line_of_a_new_node_leaves_the_ports_of_a_member_that_is_down() {
+    with_own_nodes(LIMIT, async || {
+        let machine = Machine::new()?;
+        let mut first = machine.start("caskd")?;
+        cluster_of(&mut first).await?;
+        let ports = "--listen HOST:7910 --peer-listen HOST:7911 --http-listen HOST:7918";
+        let mut second = machine.start(&format!("caskd --data-dir second {ports} --bootstrap HOST:7901"))?;
+        cluster_of(&mut second).await?;
+        second.kill9()?;
+
+        let line = "caskd --data-dir caskade-data-2 --listen HOST:7920 --peer-listen HOST:7921 \
+                    --http-listen HOST:7928 --bootstrap HOST:7901";
+        // The ports of the member are the next free ones, or the given ones.
+        for given in ["", ports] {
+            let report = machine.report(&format!("caskd {given} --bootstrap HOST:7901")).await?;
+            ensure!(report.contains("as a new node") && proposal(&report)? == line, "{report}");
+        }
+        let report = machine.report(&format!("caskd --data-dir empty {ports} --bootstrap HOST:7900")).await?;
+        ensure!(report.contains("take its place") && proposal(&report)?.contains(ports), "{report}");
+        Ok(())
+    });
+}
+
+#[test]
 fn pasted_line_keeps_flags_file_and_variables_and_shows_no_secret() {
     with_own_nodes(LIMIT, async || {
         let machine = Machine::new()?;
