@@ -4,8 +4,10 @@ use bytes::Bytes;
 use caskade_engine::slots::all_partitions;
 
 use super::super::lineage::STRETCHES_MAX;
-use super::super::samples::{after, cluster_of, converge, incarnation_of, node, restarted, without};
-use super::super::state::{Cause, Change, Loss, Verdict};
+use super::super::samples::{
+    after, announcement, cluster_of, converge, incarnation_of, node, restarted, without,
+};
+use super::super::state::{Announcement, Cause, Change, Loss, Verdict};
 use super::*;
 use crate::documents::DocumentName;
 
@@ -107,14 +109,15 @@ fn copies_of_a_lost_branch_stay_until_they_are_merged_and_then_start_empty() {
 
 /// Returns a pair in which node 1 is down, and node 2 has started from an older directory.
 fn gone_back_alone() -> ClusterState {
-    started(&restarted(&without(&started(&cluster_of(2), 2, 10), 1), 2), 2, 3)
+    let state = restarted(&without(&started(&cluster_of(2), 2, 10), 1), 2);
+    started(&ClusterState { protocol_version: 7, ..state }, 2, 3)
 }
 
 #[test]
 fn older_last_copy_waits_until_the_other_one_is_merged() {
     let mut state = gone_back_alone();
     assert_eq!(state.unavailable() as usize, all_partitions().len());
-    state = restarted(&state, 1);
+    state = after(&state, [Change::Register(Announcement { protocol: 7, ..announcement(1, 2) })]);
     assert_eq!(state.unavailable() as usize, all_partitions().len());
     converge(&mut state);
     assert_eq!(state.unavailable(), 0);
