@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::num::NonZero;
+use std::ops::ControlFlow;
 use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -378,6 +379,23 @@ impl StopSignals {
     fn restart_unless_received(&mut self) -> End {
         self.wait().now_or_never().map_or(End::Restart, |()| End::Stopped)
     }
+
+    /// Waits for a start, or for its end by a signal or a restart.
+    async fn unless_ended<T>(
+        &mut self,
+        starting: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<ControlFlow<End, T>> {
+        tokio::select! {
+            started = starting => match started {
+                Err(error) if matches!(error.downcast_ref(), Some(Refusal::Restart(_))) => {
+                    tracing::warn!(target: LOG, "{error:#}");
+                    Ok(ControlFlow::Break(self.restart_unless_received()))
+                }
+                started => started.map(ControlFlow::Continue),
+            },
+            () = self.wait() => Ok(ControlFlow::Break(End::Stopped)),
+        }
+    }
 }
 
 async fn serve(
@@ -404,15 +422,9 @@ async fn serve(
         let node = Node::start_with_secret(settings, secret, &ports.redis, supervisor, &start).await?;
         node.confirm_requirepass(&security.access).await
     };
-    let node = tokio::select! {
-        started = starting => match started {
-            Err(error) if matches!(error.downcast_ref(), Some(Refusal::Restart(_))) => {
-                tracing::warn!(target: LOG, "{error:#}");
-                return Ok(stop_signals.restart_unless_received());
-            }
-            started => started?,
-        },
-        () = stop_signals.wait() => return Ok(End::Stopped),
+    let node = match stop_signals.unless_ended(starting).await? {
+        ControlFlow::Continue(node) => node,
+        ControlFlow::Break(end) => return Ok(end),
     };
     node.wait_for_protocol().await;
     start.end();

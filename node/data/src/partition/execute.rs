@@ -268,7 +268,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if action.writes() {
             node.check_in_flight(action)?;
             if self.lacks_followers() && self.is_new_write(action) {
-                let waits: bool = self.awaits_merge() || node.expects_follower();
+                let waits: bool = self.has_unmerged_copy() || node.expects_follower();
                 return Err(if waits { Stopped::Locked } else { Failure::no_replicas().into() });
             }
         }

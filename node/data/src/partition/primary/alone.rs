@@ -78,7 +78,7 @@ impl<A, W, D> Primary<A, W, D> {
     }
 
     /// Returns whether a copy becomes a follower as soon as its own writes are merged.
-    pub(crate) fn awaits_merge(&self) -> bool {
+    pub(crate) fn has_unmerged_copy(&self) -> bool {
         !self.unmerged.is_empty()
     }
 
