@@ -56,7 +56,7 @@ impl Node {
     }
 
     /// Gives the front ends the users of a committed state.
-    fn adopt_users(&self, access: &Access, state: &ClusterState) {
+    pub(super) fn adopt_users(&self, access: &Access, state: &ClusterState) {
         let (users, settings) =
             (document(state, DocumentName::Users), document(state, DocumentName::Settings));
         let (shared, own) = (SharedSettings::read(&settings).unwrap_or_default(), self.id.to_string());

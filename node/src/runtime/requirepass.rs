@@ -21,16 +21,16 @@ impl Node {
     /// # Errors
     /// It has none; the node has stopped.
     pub(crate) async fn confirm_requirepass(self: Arc<Self>, access: &Access) -> anyhow::Result<Arc<Self>> {
+        self.adopt_users(access, &self.topology.state());
         let Err(refusal) = self.check_requirepass(access) else { return Ok(self) };
         self.member.leave().await;
         self.stop().await;
         Err(refusal.into())
     }
 
-    /// Checks `requirepass` against the committed users. Call it before the node commits its default user.
+    /// Checks `requirepass` against the adopted users. Call it before the node commits its default user.
     pub(super) fn check_requirepass(&self, access: &Access) -> Result<(), Refusal> {
         let state = self.topology.state();
-        self.adopt_users(access, &state);
         if !access.ignores_requirepass() {
             return Ok(());
         }
