@@ -11,6 +11,7 @@ use caskade_client::login::Login;
 use caskade_client::stream::{Stream, Surroundings};
 use caskade_client::target::Target;
 use caskade_node::config::Settings;
+use caskade_node::member::MemberBug;
 use caskade_transfer::args::StandbyArgs;
 use caskade_transfer::client::Addr;
 use caskade_transfer::exit::Exit;
@@ -145,6 +146,8 @@ pub(super) async fn answer_to_the_creation_of_the_user_is_lost(
     rng: &mut StdRng,
     traces: &Traces,
 ) -> Result<(), String> {
+    // A target of release 0.5.0 can acknowledge a change of its users before a node that lags has it.
+    MemberBug::AcknowledgesBeforeNodes.plant();
     let both = TwoClusters::form(rng, traces).await?;
     let target = &both.target;
     let late = (target.coordinator() + 1) % 3;
