@@ -104,6 +104,7 @@ mod shared_state;
 mod shell;
 mod silent_connections;
 mod silent_primary;
+mod slow_election;
 mod slow_replica;
 mod small_memory;
 mod sort;

@@ -16,6 +16,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader};
@@ -25,6 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::error::TopologyError;
 use super::files::{self, Kind};
 use super::log_file::{Log, LogFile, Record};
+use super::patience::Patience;
 use super::types::{Entry, LogId, StorageError, StorageIoError, TypeConfig, Vote};
 use super::{codec, state_machine};
 use crate::id::NodeId;
@@ -74,6 +76,8 @@ pub(crate) struct LogStore {
     vote: Arc<Mutex<Option<Vote>>>,
     jobs: mpsc::Sender<Job>,
     file_bytes: Arc<AtomicU64>,
+    /// Receives the durations of the syncs.
+    pub(super) patience: Patience,
 }
 
 impl LogStore {
@@ -99,7 +103,15 @@ impl LogStore {
         };
         let file_bytes = Arc::new(AtomicU64::new(file.len()));
         let (jobs, queue) = mpsc::channel(QUEUE_JOBS_MAX);
-        let writer = Writer { file, vote_path, file_bytes: Arc::clone(&file_bytes), failed: None, lock };
+        let patience = Patience::new();
+        let writer = Writer {
+            file,
+            vote_path,
+            file_bytes: Arc::clone(&file_bytes),
+            patience: patience.clone(),
+            failed: None,
+            lock,
+        };
         std::thread::Builder::new()
             .name(Part::TopologyLog.name().to_owned())
             .spawn(move || {
@@ -108,7 +120,7 @@ impl LogStore {
             })
             .map_err(|error| TopologyError::io("start the writing thread for", &log_path, error))?;
         let (log, vote) = (Arc::new(Mutex::new(log)), Arc::new(Mutex::new(vote)));
-        Ok(Self { log, vote, jobs, file_bytes })
+        Ok(Self { log, vote, jobs, file_bytes, patience })
     }
 
     /// Makes a vote by which `node` leads count as a candidacy, in memory. Returns whether it was one.
@@ -199,6 +211,7 @@ struct Writer {
     file: LogFile,
     vote_path: PathBuf,
     file_bytes: Arc<AtomicU64>,
+    patience: Patience,
     failed: Option<String>,
     /// Held until the thread ends.
     lock: File,
@@ -263,8 +276,11 @@ impl Writer {
 
     /// Writes the queued records, syncs if a waiter needs it, and reports the outcome to the waiters.
     fn settle(&mut self, waiting: &mut Vec<Waiter>) {
-        let sync = !waiting.is_empty();
+        let (sync, began) = (!waiting.is_empty(), Instant::now());
         self.attempt(|file| file.flush(sync));
+        if sync {
+            self.patience.synced(began.elapsed());
+        }
         self.file_bytes.store(self.file.len(), Ordering::Relaxed);
         for waiter in waiting.drain(..) {
             match waiter {
@@ -364,7 +380,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let error = |error: String| StorageIoError::write_vote(AnyError::error(error));
         let body = codec::encode(vote).map_err(error)?;
-        self.ask(|done| Job::Vote { body, done }).await.map_err(|failed| error(failed.to_string()))?;
+        let save = self.ask(|done| Job::Vote { body, done });
+        self.patience.while_voting(save).await.map_err(|failed| error(failed.to_string()))?;
         *self.vote.lock() = Some(*vote);
         Ok(())
     }

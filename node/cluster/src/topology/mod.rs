@@ -3,7 +3,7 @@
 //! At most five members vote (see [`choose_voters`]); the others are learners. The leader of the log is the
 //! coordinator. This folder reaches agreement on changes; [`crate::cluster`] decides them. `log_store`,
 //! `log_file`, `state_machine` and `files` store the log in the directory `topology/`, `network` exchanges
-//! its messages, `driver` chooses the voters.
+//! its messages, `driver` chooses the voters. `patience` and `runtime` fit an election to slow disks.
 //!
 //! Invariants: a returned or published state is committed. An acknowledged entry is on the disks of a
 //! majority of voters.
@@ -22,6 +22,8 @@ mod membership;
 mod network;
 mod newer_release;
 mod older_copy;
+mod patience;
+mod runtime;
 mod spread;
 mod state_machine;
 mod stopped;
@@ -69,7 +71,7 @@ use self::log_store::LogStore;
 use self::network::Network;
 use self::state_machine::StateMachine;
 pub use self::types::Proposal;
-use self::types::{Metrics, Raft};
+use self::types::{Metrics, Raft, Vote};
 use crate::clock::monotonic_ms;
 use crate::cluster::lease::LastConfirmation;
 use crate::cluster::state::{Change, ClusterState, Verdict};
@@ -105,7 +107,7 @@ pub struct TopologyConfig {
     ///
     /// The delay after the last heartbeat is `election_timeout_max_ms` plus the random part: 1.1 to 1.4 s by
     /// default. Within that time an election ends and live nodes renew their leases, before the leases of a
-    /// dead coordinator expire.
+    /// dead coordinator expire. Slow disks lengthen the delay.
     pub election_timeout_min_ms: u64,
     /// Upper bound of the random part. Default 700.
     pub election_timeout_max_ms: u64,
@@ -191,6 +193,8 @@ struct Inner {
     log: LogStore,
     states: watch::Receiver<Arc<ClusterState>>,
     coordinator: watch::Receiver<Option<NodeId>>,
+    /// The highest vote by which a peer has sent entries or a heartbeat.
+    newest_leader: watch::Sender<Option<Vote>>,
     follower: AbortHandle,
     last_confirmation: Mutex<LastConfirmation>,
     /// The last leader whose entries contradicted the committed ones of this node.
@@ -230,7 +234,9 @@ impl Topology {
         config.fit_to_lease(in_snapshot_ms.or_else(|| log.inspect(|log, _| log.founding_lease_ms())));
         let raft_config = Arc::new(config.for_raft()?);
         let has_led = log.resign(config.node);
-        let started = Raft::new(config.node, raft_config, Network(transport), log.clone(), machine).await;
+        let patience = log.patience.clone();
+        let network = Network(transport, patience.clone());
+        let started = Raft::new(config.node, raft_config, network, log.clone(), machine).await;
         let raft = match started {
             Ok(raft) => raft,
             Err(error) => {
@@ -240,9 +246,17 @@ impl Topology {
         };
         let (leader, coordinator) = watch::channel(None);
         let closing = Arc::new(AtomicBool::new(false));
-        let follow = follow_leader(raft.metrics(), leader, Arc::clone(&closing));
-        let stand = has_led.then(|| older_copy::stand_again(raft.clone(), &config));
-        let follow = async move { tokio::join!(follow, OptionFuture::from(stand)).0 };
+        let (newest_leader, newest) = watch::channel(None);
+        let follow = follow_leader(raft.metrics(), newest, leader, Arc::clone(&closing));
+        let stand = has_led.then(|| older_copy::stand_again(raft.clone(), &patience, &config));
+        let restrain = patience.restrain(raft.clone());
+        let follow = async move {
+            tokio::select! {
+                biased;
+                (ended, _) = async { tokio::join!(follow, OptionFuture::from(stand)) } => ended,
+                never = restrain => match never {},
+            }
+        };
         let follower = tokio::spawn(supervisor.essential_until(Part::Topology, follow)).abort_handle();
         #[cfg(all(feature = "mutations", debug_assertions))]
         tokio::spawn(log.end_on_request(supervisor));
@@ -253,6 +267,7 @@ impl Topology {
             log,
             states,
             coordinator,
+            newest_leader,
             follower,
             closing,
             last_confirmation,
@@ -393,7 +408,8 @@ impl Topology {
 
     /// Handles one message of a peer's topology log and returns the answer.
     pub async fn handle(&self, body: Bytes) -> Bytes {
-        network::answer(&self.inner.raft, &self.inner.last_confirmation, &self.guard(), &body).await
+        let Inner { raft, last_confirmation, newest_leader, .. } = self.inner.as_ref();
+        network::answer(raft, last_confirmation, newest_leader, &self.guard(), &body).await
     }
 
     /// Returns, once, a leader whose entries this node has rejected because they contradict its committed
@@ -453,8 +469,12 @@ fn open_files(dir: PathBuf, guard: ThreadGuard) -> Result<(LogStore, StateMachin
 
 /// Publishes the leader whenever it changes, and `None` once the log has stopped on this node. Returns after
 /// the log has stopped: `Err` with the reason, unless the log is being shut down.
+///
+/// A leader counts from its first message, in `newest`. The engine reports it only three syncs later, and by
+/// then a node with a slow disk would be declared down, because it has not asked that leader for a lease.
 async fn follow_leader(
     mut metrics: watch::Receiver<Metrics>,
+    mut newest: watch::Receiver<Option<Vote>>,
     leader: watch::Sender<Option<NodeId>>,
     closing: Arc<AtomicBool>,
 ) -> Result<(), String> {
@@ -462,13 +482,20 @@ async fn follow_leader(
         let (now, stopped) = {
             let metrics = metrics.borrow_and_update();
             let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
-            (metrics.current_leader.filter(|_| stopped.is_none()), stopped)
+            let unsaved = newest.borrow_and_update().filter(|vote| *vote > metrics.vote);
+            let now = unsaved.map_or(metrics.current_leader, |vote| vote.leader_id().voted_for());
+            (now.filter(|_| stopped.is_none()), stopped)
         };
         leader.send_if_modified(|known| std::mem::replace(known, now) != now);
         if let Some(why) = stopped {
             break format!("the topology log of this node has stopped ({why})");
         }
-        if metrics.changed().await.is_err() {
+        let changed = tokio::select! {
+            biased;
+            changed = metrics.changed() => changed,
+            Ok(()) = newest.changed() => Ok(()),
+        };
+        if changed.is_err() {
             leader.send_replace(None);
             // The engine's task panicked: otherwise it would have reported a reason.
             break "the consensus engine ended without a reason".to_owned();

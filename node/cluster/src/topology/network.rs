@@ -5,7 +5,7 @@
 //! peers and panics on messages that contradict the protocol.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -20,10 +20,13 @@ use openraft::raft::{
 use openraft::{AnyError, EmptyNode, RaftNetwork, RaftNetworkFactory};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::error::Elapsed;
 
 use super::codec;
 use super::older_copy::Guard;
-use super::types::{Raft, TypeConfig};
+use super::patience::Patience;
+use super::types::{Raft, TypeConfig, Vote};
 use crate::clock::monotonic_ms;
 use crate::cluster::lease::LastConfirmation;
 use crate::id::NodeId;
@@ -57,13 +60,13 @@ enum Response {
 }
 
 /// Factory of connections to the other nodes.
-pub(super) struct Network(pub(super) Arc<dyn RaftTransport>);
+pub(super) struct Network(pub(super) Arc<dyn RaftTransport>, pub(super) Patience);
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> Peer {
-        Peer { node: target, transport: Arc::clone(&self.0) }
+        Peer { node: target, transport: Arc::clone(&self.0), patience: self.1.clone() }
     }
 }
 
@@ -71,12 +74,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(super) struct Peer {
     node: NodeId,
     transport: Arc<dyn RaftTransport>,
+    patience: Patience,
 }
 
 /// Reason why an exchange returned no answer of the expected kind.
 enum Failure {
     Unreachable(String),
     Garbled(String),
+    Late(Elapsed),
     Mismatch(SnapshotMismatch),
 }
 
@@ -93,6 +98,7 @@ impl Failure {
         match self {
             Self::Unreachable(why) => RPCError::Unreachable(Unreachable::new(&AnyError::error(why))),
             Self::Garbled(why) => RPCError::Network(NetworkError::new(&AnyError::error(why))),
+            Self::Late(elapsed) => RPCError::Network(NetworkError::new(&elapsed)),
             Self::Mismatch(mismatch) => RPCError::Network(NetworkError::new(&mismatch)),
         }
     }
@@ -113,9 +119,11 @@ impl RaftNetwork<TypeConfig> for Peer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Answer<AppendEntriesResponse<NodeId>> {
-        match self.exchange(Request::Append(rpc)).await.map_err(Failure::rpc_error)? {
+        // The engine's runtime waits longer, and one lost message would hold up all heartbeats to this node.
+        let answer = tokio::time::timeout(option.hard_ttl(), self.exchange(Request::Append(rpc))).await;
+        match answer.map_err(Failure::Late).flatten().map_err(Failure::rpc_error)? {
             Response::Append(answer) => Ok(answer),
             other => Err(Failure::of(other).rpc_error()),
         }
@@ -137,8 +145,16 @@ impl RaftNetwork<TypeConfig> for Peer {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<NodeId>, _option: RPCOption) -> Answer<VoteResponse<NodeId>> {
+        let (asked, vote, last) = (Instant::now(), rpc.vote, rpc.last_log_id);
         match self.exchange(Request::Vote(rpc)).await.map_err(Failure::rpc_error)? {
-            Response::Vote(answer) => Ok(answer),
+            Response::Vote(answer) => {
+                if answer.vote_granted {
+                    self.patience.granted(asked.elapsed());
+                } else if answer.last_log_id > last {
+                    self.patience.behind(vote);
+                }
+                Ok(answer)
+            }
             other => Err(Failure::of(other).rpc_error()),
         }
     }
@@ -149,9 +165,11 @@ impl RaftNetwork<TypeConfig> for Peer {
 }
 
 /// Handles one message of a peer. Rejects invalid messages with the reason; such messages change nothing.
+/// `newest_leader` receives the highest vote by which a peer has sent entries or a heartbeat.
 pub(super) async fn answer(
     raft: &Raft,
     last_confirmation: &Mutex<LastConfirmation>,
+    newest_leader: &watch::Sender<Option<Vote>>,
     guard: &Guard<'_>,
     body: &[u8],
 ) -> Bytes {
@@ -166,6 +184,12 @@ pub(super) async fn answer(
                 // Note this before the log handles the message: an accepted message confirms its sender (rule
                 // R9).
                 last_confirmation.lock().note(rpc.vote.leader_id().term, monotonic_ms());
+                if guard.log.inspect(|_, vote| Some(rpc.vote) >= vote) {
+                    guard.log.patience.heard_leader();
+                    let vote = Some(rpc.vote);
+                    newest_leader
+                        .send_if_modified(|newest| vote > *newest && std::mem::replace(newest, vote) != vote);
+                }
             }
             perform(raft, request).await
         }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use super::TopologyConfig;
 use super::log_file::Log;
 use super::log_store::LogStore;
+use super::patience::Patience;
 use super::types::{Entry, LogId, Raft, TypeConfig};
 use crate::id::NodeId;
 
@@ -66,8 +67,12 @@ fn contradicts(log: &Log, id: LogId, entry: Option<&Entry>) -> bool {
 
 /// Has a node that led before its restart stand for election: at once if it is the only voter. Otherwise it
 /// first waits like any follower, so that it does not depose its successor.
-pub(super) fn stand_again(raft: Raft, config: &TopologyConfig) -> impl Future<Output = ()> + use<> {
-    let pause = Duration::from_millis(config.election_timeout_min_ms + config.election_timeout_max_ms);
+pub(super) fn stand_again(
+    raft: Raft,
+    patience: &Patience,
+    config: &TopologyConfig,
+) -> impl Future<Output = ()> + use<> {
+    patience.extend(Duration::from_millis(config.election_timeout_min_ms + config.election_timeout_max_ms));
     raft.runtime_config().elect(false);
     async move {
         let voters =
@@ -75,9 +80,6 @@ pub(super) fn stand_again(raft: Raft, config: &TopologyConfig) -> impl Future<Ou
         if voters == Ok(1) {
             // An error means that the log has stopped, which its metrics report.
             drop(raft.trigger().elect().await);
-        } else {
-            tokio::time::sleep(pause).await;
         }
-        raft.runtime_config().elect(true);
     }
 }
