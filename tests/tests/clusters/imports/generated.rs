@@ -149,7 +149,8 @@ fn follow_under_faults(program: &'static str, goes_back: bool) {
         }
         write(source).await?;
         await_replica(source).await?;
-        let (report, replica) = (follower.finish("").await?, replica.context("no replica")?);
+        // The first oracle has left the source.
+        let (report, replica) = (follower.finish("--accept-loss").await?, replica.context("no replica")?);
         // No follower runs any more, but a key may expire between the readings of both sides.
         eventually("both are equal", LIMIT / 4, async || mirrors(&node, &replica, source, program).await)
             .await?;

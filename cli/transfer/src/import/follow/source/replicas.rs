@@ -27,10 +27,10 @@ pub(in super::super) struct Replicas(Arc<Mutex<BTreeSet<String>>>);
 
 impl Replicas {
     /// Takes the first look, and starts the task that takes the others. `known`: those of an earlier process.
-    /// A server of a Redis Cluster rejects REPLICAOF, so its replicas are not watched.
+    /// No replica is watched where sentinels, or the shards of a Redis Cluster, confirm the primary.
     pub(in super::super) async fn watch(source: &Arc<Source>, known: BTreeSet<String>) -> Self {
         let replicas = Self(Arc::new(Mutex::new(known)));
-        if !source.is_cluster {
+        if !source.is_cluster && !source.any.has_sentinels() {
             let mut client = replicas.look(source, None).await;
             let (replicas, source) = (replicas.clone(), Arc::clone(source));
             tokio::spawn(async move {
