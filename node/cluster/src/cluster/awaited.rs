@@ -21,13 +21,14 @@ impl ClusterState {
         self.part(AWAITED, None)
     }
 
-    /// Lets partitions wait for their unmerged copies.
+    /// Lets partitions wait for their unmerged copies, except those of the nodes that a takeover has given up.
     pub(super) fn await_copies(&mut self, partitions: &[Partition], epoch: Epoch) {
         if !self.uses_protocol_7() || ClusterBug::OlderCopyServes.is_planted() {
             return;
         }
         let mut awaited = self.awaited();
-        awaited.extend(partitions.iter().map(|it| (*it, self.unmerged_nodes(*it))));
+        let given_up = self.not_returned();
+        awaited.extend(partitions.iter().map(|it| (*it, &self.unmerged_nodes(*it) - &given_up)));
         self.set_awaited(awaited, epoch);
     }
 

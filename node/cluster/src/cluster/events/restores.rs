@@ -17,7 +17,7 @@ impl Differences<'_> {
                         values until then"
                         .to_owned(),
                     0 => "its copies are made equal to those of the other nodes".to_owned(),
-                    count if new.uses_protocol_7() => format!(
+                    count if !new.awaited().is_empty() => format!(
                         "it has the last in-sync replica of {}, whose requests wait until the other copies \
                          are merged by value; start the nodes that are down",
                         counted(count as u32, "partition")
