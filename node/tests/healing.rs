@@ -283,7 +283,11 @@ async fn an_operator_begins_a_merge_a_scrub_and_a_repair() {
 async fn tombstones_go_on_all_copies_and_never_while_one_is_away() {
     let dir = tempfile::tempdir().unwrap();
     // A merge in the background could drop the first tombstones before they are counted.
-    let (a, b) = pair(dir.path(), |settings| settings.merge_window = MergeWindow::Never).await;
+    let (a, b) = pair(dir.path(), |settings| {
+        settings.merge_window = MergeWindow::Never;
+        settings.min_replicas_to_write = Some(0);
+    })
+    .await;
     let delete = |number| Operation { key: key(number), action: Action::Delete };
     let tombstones = |running: &Running| running.node.plane.engine().stats().tombstones;
     let collected = |running: &Running| {

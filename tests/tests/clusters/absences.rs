@@ -82,7 +82,9 @@ async fn tombstones_after_merge(node: &Node) -> Result<usize> {
 /// Kills all nodes at once, and starts all but the last one. They must serve every key without an operator.
 fn serves_without_the_last_node(nodes: usize, flags: &[&str]) {
     // The long lease lets even a slow node speak up before the coordinator judges.
-    with_cluster(Builder::new(nodes).arg("--lease-ms", "6000"), LIMIT, async |cluster| {
+    let builder = Builder::new(nodes).arg("--lease-ms", "6000");
+    let builder = if nodes == 2 { builder.arg("--min-replicas-to-write", "0") } else { builder };
+    with_cluster(builder, LIMIT, async |cluster| {
         let keys: Vec<String> = (0..KEPT).map(|number| format!("key:{number}")).collect();
         let records: Vec<_> = keys.iter().map(|key| (key, "value")).collect();
         cluster.node(0)?.client().await?.set_all(&records).await?;

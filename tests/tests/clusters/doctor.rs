@@ -162,6 +162,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("sync-differs", |of| of.set("sync", "never")),
     ("weak-sync-of-one-copy", |of| {
         (0..3).try_for_each(|node| of.set_at(node, "sync", "never"))?;
+        of.status("/min_replicas_auto", &json!(0))?;
         of.status("/replication_factor", &json!(1))
     }),
     ("index-differs", |of| of.set("index", "ordered")),
