@@ -21,7 +21,7 @@ impl ClusterState {
         self.part(AWAITED, None)
     }
 
-    /// Lets partitions wait for their unmerged copies, except those of the nodes that a takeover has given up.
+    /// Lets partitions wait for their unmerged copies, except those that a takeover has given up.
     pub(super) fn await_copies(&mut self, partitions: &[Partition], epoch: Epoch) {
         if !self.uses_protocol_7() || ClusterBug::OlderCopyServes.is_planted() {
             return;
