@@ -33,9 +33,20 @@ impl Faketime {
 
     /// Returns the environment of a program whose wall clock is `ahead_s` seconds ahead.
     pub fn variables(&self, ahead_s: i64) -> Vec<(&'static str, String)> {
+        self.with(("FAKETIME", format!("{ahead_s:+}s")))
+    }
+
+    /// Returns the environment of a program whose wall clock follows a file with a text such as `+3s`.
+    pub fn variables_of_file(&self, file: &Path) -> Vec<(&'static str, String)> {
+        let mut variables = self.with(("FAKETIME_TIMESTAMP_FILE", file.display().to_string()));
+        variables.push(("FAKETIME_CACHE_DURATION", "1".to_owned()));
+        variables
+    }
+
+    fn with(&self, source: (&'static str, String)) -> Vec<(&'static str, String)> {
         vec![
             ("LD_PRELOAD", self.0.display().to_string()),
-            ("FAKETIME", format!("{ahead_s:+}s")),
+            source,
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
             // Do not change file times.
             ("NO_FAKE_STAT", "1".to_owned()),

@@ -39,7 +39,7 @@ pub struct Databases {
     pub count: u16,
     /// Epoch of the last swap or change of a placement; 0 if there was none.
     pub epoch: u64,
-    /// Cluster time of the last swap, in milliseconds since 1970; 0 if there was none.
+    /// Time of the last swap, in milliseconds since 1970; 0 if there was none.
     pub swapped_ms: u64,
     /// The stored database of each number for which it is another one.
     stored: BTreeMap<u16, u16>,
@@ -51,7 +51,7 @@ pub struct Databases {
     /// The lasting name of each stored database that a move has given the keys of another one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     renamed: BTreeMap<u16, u16>,
-    /// By lasting name, the cluster time at which a move last replaced all keys, in milliseconds since 1970.
+    /// By lasting name, the time at which a move last replaced all keys, in milliseconds since 1970.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     moved_ms: BTreeMap<u16, u64>,
     /// By number, the amount by which the versions that clients see exceed the stored ones.
@@ -61,6 +61,12 @@ pub struct Databases {
 }
 
 impl Databases {
+    /// Returns the times of the last swap and moves. Nodes store them as cluster time, and reply Unix time.
+    #[doc(hidden)]
+    pub fn times_ms(&mut self) -> impl Iterator<Item = &mut u64> {
+        self.moved_ms.values_mut().chain([&mut self.swapped_ms])
+    }
+
     /// Returns the stored database of a number.
     pub fn stored(&self, number: u16) -> u16 {
         self.stored.get(&number).copied().unwrap_or(number)

@@ -29,7 +29,7 @@ pub struct LoadHistory {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeyHistory {
-    /// Cluster time, in milliseconds since 1970, from which on the node knows every change of the key; `None`
+    /// Time, in milliseconds since 1970, from which on the node knows every change of the key; `None`
     /// if it has no complete copy or keeps no history.
     pub complete_since_ms: Option<u64>,
     /// The versions, the newest first.
@@ -42,7 +42,7 @@ pub struct KeyHistory {
 pub struct KeyVersion {
     /// The version.
     pub version: u64,
-    /// Cluster time at which the node stored it, in milliseconds since 1970; 0: before its history began.
+    /// Time at which the node stored it, in milliseconds since 1970; 0: before its history began.
     pub written_ms: u64,
     /// Bytes of the record, as it is stored.
     pub bytes: u64,

@@ -1,11 +1,15 @@
 //! Reads and builds a collection of any type by its [`Element`]s, for dumps, exports and imports.
 
-use caskade_kv::Stop;
-use caskade_kv::collection::{Collection, Element, Kind};
+use bytes::Bytes;
+use caskade_engine::Record;
+use caskade_kv::collection::{Collection, Element, Head, Kind};
+use caskade_kv::{Correction, NewEntry, Stop};
 
 pub use crate::elements::Elements;
 use crate::elements::unfitting;
 use crate::hash::fields;
+#[doc(hidden)]
+pub use crate::hash::fields::fields_due_before;
 use crate::list::layout;
 
 /// Returns the elements of a collection, in an order in which [`add`] builds an equal one.
@@ -51,5 +55,35 @@ pub fn len(collection: &Collection<'_>) -> u64 {
         Kind::List => layout::len(collection),
         Kind::Hash => fields::len(collection),
         _ => collection.trees[0].len(),
+    }
+}
+
+/// Returns the value of a record after the deadlines of its fields have moved.
+#[doc(hidden)]
+pub fn shifted_value(value: &Bytes, user_flags: u64, by: Correction) -> Bytes {
+    let has_moved = by != Correction::NONE && user_flags == Kind::Hash.flags();
+    let Some(mut head) = has_moved.then(|| Head::decode(value)).flatten() else { return value.clone() };
+    fields::shift_deadlines(&mut head.alarm_ms, &mut head.numbers, by);
+    head.encode()
+}
+
+/// Returns a record with Unix times, as programs outside the cluster get it.
+#[doc(hidden)]
+pub fn in_unix_time(record: &Record, correction: Correction) -> Record {
+    Record {
+        value: record.value.as_ref().map(|value| shifted_value(value, record.user_flags, correction)),
+        expiry_ms: correction.to_unix_ms(record.expiry_ms),
+        key: record.key.clone(),
+        ..*record
+    }
+}
+
+/// Returns the entry to store for one with Unix times.
+#[doc(hidden)]
+pub fn in_cluster_time(entry: &NewEntry, correction: Correction) -> NewEntry {
+    NewEntry {
+        value: shifted_value(&entry.value, entry.user_flags, correction.reversed()),
+        expiry_ms: correction.to_cluster_ms(entry.expiry_ms),
+        user_flags: entry.user_flags,
     }
 }

@@ -23,6 +23,7 @@ pub use self::encode::{Encoder, version_for, weight};
 use crate::arguments::{Unit, arg, integer, is, ok, syntax_error};
 use crate::content;
 use crate::elements::unfitting;
+use crate::hash::fields;
 use crate::row::*;
 
 /// Upper bound of the bytes of a payload: that of a string.
@@ -89,7 +90,8 @@ fn dump(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
         view.keep(entry.value.len() as u64)?;
         return Ok(Reply::Bulk(payload::encode(&entry.value, entry.user_flags).into()));
     };
-    let collection = view.open_or_create(key, kind)?;
+    let mut collection = view.open_or_create(key, kind)?;
+    fields::shift_deadlines(&mut collection.alarm_ms, &mut collection.numbers, view.correction());
     let len = content::len(&collection);
     if len > ELEMENTS_MAX
         || collection.bytes() > RESTORED_BYTES_MAX
@@ -174,12 +176,15 @@ fn restore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     if size.elements == 0 {
         return Err(unfitting());
     }
-    let mut collection: Collection<'_> = view.create(key, kind);
+    let (mut collection, correction) = (view.create(key, kind), view.correction());
     each_element(dump, |element| match element {
-        Element::Field { expiry_ms, .. } if (1..=now_ms).contains(&expiry_ms) => Ok(()),
+        Element::Field { name, value, expiry_ms } => match correction.to_cluster_ms(expiry_ms) {
+            expiry_ms if (1..=now_ms).contains(&expiry_ms) => Ok(()),
+            expiry_ms => content::add(&mut collection, Element::Field { name, value, expiry_ms }),
+        },
         element => content::add(&mut collection, element),
     })?;
-    collection.expiry_ms = deadline.map_or(0, |deadline| deadline.at_ms(now_ms));
+    collection.expiry_ms = deadline.map_or(0, |deadline| correction.expiry_ms(deadline, now_ms));
     let was_present = view.remove(key)?;
     if !(collection.has_ended() || (1..=now_ms).contains(&collection.expiry_ms)) {
         view.save(collection, &[Event::Restore])?;

@@ -15,7 +15,11 @@ fn words(line: &str) -> Vec<Bytes> {
 
 /// Returns the result of a call, the records that it has read, and the number of its waits for them.
 fn count(store: &Store, call: Call, expected: Option<Expected>) -> (Concluded, BTreeSet<Bytes>, usize) {
-    let mut draft = Draft::new(0, function, At { now_ms: 0, version: 0, value_bytes_max: 0 });
+    let mut draft = Draft::new(
+        0,
+        function,
+        At { now_ms: 0, version: 0, value_bytes_max: 0, correction: caskade_kv::Correction::NONE },
+    );
     draft.expected = expected.clone();
     let (mut fetched, mut waits) = (BTreeSet::new(), 0);
     let read = |key: &Bytes| {

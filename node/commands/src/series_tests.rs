@@ -93,7 +93,10 @@ fn commands_of_one_transaction_read_each_page_once_also_if_they_change_nothing()
     let adds = |numbers: std::ops::Range<u64>| numbers.map(|it| call(&format!("sadd k {it}"), 0).unwrap());
     store.run_calls(adds(0..5000).collect()).unwrap();
     let steps = adds(5000..5001).chain(adds(0..500)).map(Into::into).collect();
-    let (at, mut seen) = (At { now_ms: 0, version: 0, value_bytes_max: 0 }, BTreeSet::new());
+    let (at, mut seen) = (
+        At { now_ms: 0, version: 0, value_bytes_max: 0, correction: caskade_kv::Correction::NONE },
+        BTreeSet::new(),
+    );
     let read = |key: &Bytes| {
         assert!(seen.insert(key.clone()), "{key:?} is read again");
         Ok::<_, Failure>(store.entries.get(key).cloned())

@@ -33,7 +33,7 @@ fn msetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     }
     for [key, value] in pairs {
         let kept_ms = view.get(key)?.filter(|_| options.is_timeless).map_or(0, |entry| entry.expiry_ms);
-        let expiry_ms = deadline.map_or(kept_ms, |deadline| deadline.at_ms(now_ms));
+        let expiry_ms = deadline.map_or(kept_ms, |deadline| view.correction().expiry_ms(deadline, now_ms));
         view.put(key, NewEntry { value: value.clone(), user_flags: 0, expiry_ms })?;
         // Redis's order, which is the opposite of that of SET.
         if deadline.is_some() {

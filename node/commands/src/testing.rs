@@ -14,6 +14,9 @@ pub struct Store {
     pub entries: BTreeMap<Bytes, Entry>,
     /// Cluster time, in milliseconds since 1970.
     pub now_ms: u64,
+    /// Distance of Unix time from it.
+    #[doc(hidden)]
+    pub correction: caskade_kv::Correction,
     /// The events of the last command, each as its name, a blank and its key.
     pub events: Vec<String>,
     /// The settings of its commands. Small pages make a deep tree of every collection.
@@ -51,7 +54,12 @@ impl Store {
         let step = |(call, seed)| Call { seed, tuning: self.tuning, ..call }.into();
         let steps = Vec::from_iter(calls.into_iter().zip(self.calls + 1..).map(step));
         (self.calls, self.written_bytes) = (self.calls + steps.len() as u64, 0);
-        let at = At { now_ms: self.now_ms, version: self.calls, value_bytes_max: 1 << 20 };
+        let at = At {
+            now_ms: self.now_ms,
+            version: self.calls,
+            value_bytes_max: 1 << 20,
+            correction: self.correction,
+        };
         let read = |key: &Bytes| Ok::<_, Failure>(self.entries.get(key).cloned());
         let done = conclude_with(function, &Transaction { watched: Vec::new(), steps }, &at, read).ok()?;
         for (key, effect) in done.effects {

@@ -7,7 +7,7 @@ use super::{
     Reply, Step, Stop, Transaction, View, conclude, conclude_with,
 };
 
-const AT: At = At { now_ms: 1000, version: 50, value_bytes_max: 8 };
+const AT: At = At { now_ms: 1000, version: 50, value_bytes_max: 8, correction: crate::Correction::NONE };
 
 /// `stamp key ...` writes the time to each key, and returns the number of those that were present.
 fn stamp(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::collection::bytes_in_pages;
 use super::collection::string;
-use super::{ActionError, Effect, Entry, ExpiryPolicy, Fresh, Meta, Outcome, is_head};
+use super::{ActionError, Correction, Deadline, Effect, Entry, ExpiryPolicy, Fresh, Meta, Outcome, is_head};
 
 /// Time, version and limit of an evaluation.
 #[derive(Clone, Copy, Debug)]
@@ -15,6 +15,16 @@ pub struct At {
     pub version: u64,
     /// Maximum length of a new value, bytes.
     pub value_bytes_max: u64,
+    /// Distance of the times that clients name from cluster time.
+    #[doc(hidden)]
+    pub correction: Correction,
+}
+
+impl At {
+    /// Returns the cluster time of a deadline.
+    pub(super) fn expiry_ms(&self, deadline: Deadline) -> u64 {
+        self.correction.expiry_ms(deadline, self.now_ms)
+    }
 }
 
 /// Effect and answer of an action.
@@ -38,21 +48,21 @@ pub(super) fn meta(entry: &Entry, now_ms: u64) -> Meta {
 }
 
 /// Returns the expiry of a written value, or `None` if it would expire at once.
-pub(super) fn expiry_of(policy: ExpiryPolicy, live: Option<&Entry>, now_ms: u64) -> Option<u64> {
+pub(super) fn expiry_of(policy: ExpiryPolicy, live: Option<&Entry>, at: &At) -> Option<u64> {
     match policy {
         ExpiryPolicy::Clear => Some(0),
         ExpiryPolicy::Keep => Some(live.map_or(0, |entry| entry.expiry_ms)),
-        ExpiryPolicy::Until(deadline) => Some(deadline.at_ms(now_ms)).filter(|at_ms| *at_ms > now_ms),
+        ExpiryPolicy::Until(deadline) => Some(at.expiry_ms(deadline)).filter(|at_ms| *at_ms > at.now_ms),
     }
 }
 
 /// Returns the expiry of a key that the action creates. A past expiry is kept: the next action on the key
 /// removes it.
-pub(super) fn fresh_expiry(fresh: Fresh, now_ms: u64) -> u64 {
+pub(super) fn fresh_expiry(fresh: Fresh, at: &At) -> u64 {
     match fresh.expiry {
         ExpiryPolicy::Clear | ExpiryPolicy::Keep => 0,
         // 0 would mean never.
-        ExpiryPolicy::Until(deadline) => deadline.at_ms(now_ms).max(1),
+        ExpiryPolicy::Until(deadline) => at.expiry_ms(deadline).max(1),
     }
 }
 
@@ -63,9 +73,9 @@ pub(super) fn write(
     expiry: ExpiryPolicy,
     current: Option<&Entry>,
     live: Option<&Entry>,
-    now_ms: u64,
+    at: &At,
 ) -> Effect {
-    match expiry_of(expiry, live, now_ms) {
+    match expiry_of(expiry, live, at) {
         Some(expiry_ms) => Effect::Write { value: value.clone(), user_flags, expiry_ms },
         None => remove(current),
     }

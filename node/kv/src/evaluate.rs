@@ -42,7 +42,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
             if !condition.holds(live.map(|entry| &entry.value)) {
                 return Ok((Effect::Nothing, Outcome::Set { version: None, old }));
             }
-            let effect = write(value, *user_flags, *expiry, current, live, now_ms);
+            let effect = write(value, *user_flags, *expiry, current, live, at);
             (effect, Outcome::Set { version: Some(at.version), old })
         }
         Action::Delete => (remove(current), Outcome::Changed(live.is_some())),
@@ -61,7 +61,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
             Some(_) => return evaluate(action, current, at),
         },
         Action::Expire(deadline, condition) => {
-            let at_ms = deadline.at_ms(now_ms);
+            let at_ms = at.expiry_ms(*deadline);
             match live {
                 Some(entry) if may_expire(*condition, entry, at_ms) => expire(at_ms, live, now_ms),
                 _ => (Effect::Nothing, Outcome::Changed(false)),
@@ -88,7 +88,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         Action::Fields(fields) => carry_out(fields, live, at)?,
         Action::Increase(increase) => increase.evaluate(current, live, at)?,
         Action::Fetch(fetch) => fetch.evaluate(live, at),
-        Action::Invalidate(expiry) => marks::invalidate(*expiry, live, now_ms),
+        Action::Invalidate(expiry) => marks::invalidate(*expiry, live, at),
         Action::Recache(recache) => recache.evaluate(current, live, at),
         Action::Transaction(_)
         | Action::TwoPhase(..)
@@ -148,7 +148,7 @@ fn may_expire(condition: ExpireCondition, entry: &Entry, at_ms: u64) -> bool {
 
 fn read_until(expiry: ExpiryPolicy, live: Option<&Entry>, at: &At) -> (Effect, Outcome) {
     let Some(entry) = live else { return (Effect::Nothing, Outcome::Entry(None)) };
-    match expiry_of(expiry, live, at.now_ms) {
+    match expiry_of(expiry, live, at) {
         None => (Effect::Remove, Outcome::Entry(Some(entry.clone()))),
         // A new expiry counts as a change, and has its event, also if it ends at the same millisecond.
         Some(expiry_ms) if expiry_ms == entry.expiry_ms && !matches!(expiry, ExpiryPolicy::Until(_)) => {
@@ -181,7 +181,7 @@ fn extend(value: &Bytes, before: bool, fresh: Option<Fresh>, live: Option<&Entry
         let Some(fresh) = fresh else {
             return Ok((Effect::Nothing, Outcome::Absent));
         };
-        let (user_flags, expiry_ms) = (fresh.user_flags, fresh_expiry(fresh, at.now_ms));
+        let (user_flags, expiry_ms) = (fresh.user_flags, fresh_expiry(fresh, at));
         return Ok((Effect::Write { value: value.clone(), user_flags, expiry_ms }, wrote(value.len())));
     };
     let (first, second) = if before { (value, &entry.value) } else { (&entry.value, value) };
@@ -236,7 +236,7 @@ fn count(delta: u64, down: bool, fresh: Option<(u64, Fresh)>, live: Option<&Entr
         let Some((number, fresh)) = fresh else {
             return Ok((Effect::Nothing, Outcome::Absent));
         };
-        let (user_flags, expiry_ms) = (fresh.user_flags, fresh_expiry(fresh, at.now_ms));
+        let (user_flags, expiry_ms) = (fresh.user_flags, fresh_expiry(fresh, at));
         let value = Bytes::from(number.to_string());
         let after = Entry { value: value.clone(), user_flags, expiry_ms, version: at.version };
         return Ok((Effect::Write { value, user_flags, expiry_ms }, Outcome::Entry(Some(after))));

@@ -97,7 +97,7 @@ impl Increase {
             }
         };
         let outcome = Outcome::Sum { value: value.clone(), added: added.into() };
-        let effect = match expiry_of(self.expiry_for(live), live, at.now_ms) {
+        let effect = match expiry_of(self.expiry_for(live), live, at) {
             Some(expiry_ms) => {
                 Effect::Write { value, user_flags: live.map_or(0, |entry| entry.user_flags), expiry_ms }
             }
@@ -143,7 +143,8 @@ mod tests {
 
     /// Returns the new value and its expiry, if something was written, and the two numbers of the answer.
     fn run(increase: &Increase, live: Option<&Entry>) -> (Option<(String, u64)>, String, String) {
-        let at = At { now_ms: NOW, version: 2, value_bytes_max: 1 << 20 };
+        let at =
+            At { now_ms: NOW, version: 2, value_bytes_max: 1 << 20, correction: crate::Correction::NONE };
         let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let (effect, outcome) = evaluate(&Action::Increase(increase.clone()), live, &at).unwrap();
         let written = match effect {
@@ -174,7 +175,8 @@ mod tests {
             assert_eq!(written, Some((saturated.to_owned(), 0)));
         }
         let spread = Increase { saturate: true, ..integer(0, i64::MAX, i64::MAX) };
-        let at = At { now_ms: NOW, version: 2, value_bytes_max: 1 << 20 };
+        let at =
+            At { now_ms: NOW, version: 2, value_bytes_max: 1 << 20, correction: crate::Correction::NONE };
         let live = key("-9223372036854775808", 0);
         let result = evaluate(&Action::Increase(spread), Some(&live), &at);
         assert_eq!(result, Err(ActionError::AddedOverflow));

@@ -66,6 +66,8 @@ pub use evaluate::evaluate;
 #[doc(hidden)]
 pub use evaluate::events;
 pub use event::{Event, EventClasses, KeyEvent};
+#[doc(hidden)]
+pub use expiry::Correction;
 pub use expiry::{Deadline, ExpiryPolicy, Fresh};
 pub use float::compare as compare_decimals;
 #[doc(hidden)]

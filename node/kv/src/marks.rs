@@ -48,7 +48,7 @@ impl Fetch {
     /// Evaluates the read as [`evaluate`](super::evaluate()) does.
     pub(super) fn evaluate(&self, live: Option<&Entry>, at: &At) -> (Effect, Outcome) {
         let Some(entry) = live else { return self.create(at) };
-        let Some(expiry_ms) = expiry_of(self.expiry, live, at.now_ms) else {
+        let Some(expiry_ms) = expiry_of(self.expiry, live, at) else {
             return (Effect::Remove, self.answer(entry.clone(), at));
         };
         let won = entry.user_flags & WIN_SENT == 0 && (Self::wins_stale(entry) || self.is_due(expiry_ms, at));
@@ -64,7 +64,7 @@ impl Fetch {
             let absent = if self.value { Outcome::Entry(None) } else { Outcome::Meta(None) };
             return (Effect::Nothing, absent);
         };
-        let expiry_ms = fresh_expiry(Fresh { user_flags: 0, expiry }, at.now_ms);
+        let expiry_ms = fresh_expiry(Fresh { user_flags: 0, expiry }, at);
         let entry = Entry { value: Bytes::new(), user_flags: WIN_SENT, expiry_ms, version: at.version };
         self.write(entry, true, at)
     }
@@ -72,7 +72,7 @@ impl Fetch {
     /// Returns whether a value with this expiry is to be recached. As in memcached, whole seconds count.
     fn is_due(&self, expiry_ms: u64, at: &At) -> bool {
         let left_ms = expiry_ms.saturating_sub(at.now_ms).div_ceil(1000) * 1000;
-        expiry_ms != 0 && self.recache.is_some_and(|until| at.now_ms + left_ms < until.at_ms(at.now_ms))
+        expiry_ms != 0 && self.recache.is_some_and(|until| at.now_ms + left_ms < at.expiry_ms(until))
     }
 
     fn write(&self, entry: Entry, won: bool, at: &At) -> (Effect, Outcome) {
@@ -88,9 +88,9 @@ impl Fetch {
 }
 
 /// Marks the value as stale, with this expiry. Returns whether the key was present.
-pub(super) fn invalidate(expiry: ExpiryPolicy, live: Option<&Entry>, now_ms: u64) -> (Effect, Outcome) {
+pub(super) fn invalidate(expiry: ExpiryPolicy, live: Option<&Entry>, at: &At) -> (Effect, Outcome) {
     let Some(entry) = live else { return (Effect::Nothing, Outcome::Changed(false)) };
-    let effect = match expiry_of(expiry, live, now_ms) {
+    let effect = match expiry_of(expiry, live, at) {
         Some(expiry_ms) => {
             let user_flags = (entry.user_flags | STALE) & !WIN_SENT;
             Effect::Write { value: entry.value.clone(), user_flags, expiry_ms }
@@ -124,7 +124,7 @@ impl Recache {
     ) -> (Effect, Outcome) {
         let Some(present) = live else { return (Effect::Nothing, Outcome::Absent) };
         let effect = match self.version.cmp(&present.version) {
-            Ordering::Equal => write(&self.value, self.user_flags, self.expiry, current, live, at.now_ms),
+            Ordering::Equal => write(&self.value, self.user_flags, self.expiry, current, live, at),
             Ordering::Less => {
                 let user_flags = self.user_flags | STALE | present.user_flags & WIN_SENT;
                 Effect::Write { value: self.value.clone(), user_flags, expiry_ms: present.expiry_ms }
@@ -146,7 +146,7 @@ mod tests {
     /// Evaluates an action on a record, and replaces the record by the written one.
     fn run(record: &mut Option<Entry>, action: &Action) -> Outcome {
         let version = record.as_ref().map_or(1, |entry| entry.version + 1);
-        let at = At { now_ms: NOW, version, value_bytes_max: 1 << 20 };
+        let at = At { now_ms: NOW, version, value_bytes_max: 1 << 20, correction: crate::Correction::NONE };
         let (effect, outcome) = evaluate(action, record.as_ref(), &at).unwrap();
         match effect {
             Effect::Nothing => {}

@@ -19,6 +19,7 @@ use super::budget::{EDIT_COST, page_cost, sized};
 use super::call::{Call, Tuning};
 use super::collection::{Collection, Kind, Source, Writes};
 use super::event::{Event, KeyEvent};
+use super::expiry::Correction;
 use super::footprint::ELEMENT_BYTES;
 use super::limit::shrunk;
 use super::outcome::{ActionError, NewEntry, Reply};
@@ -119,6 +120,7 @@ impl Source for Overlay<'_> {
 pub struct View<'a> {
     call: &'a Call,
     now_ms: u64,
+    correction: Correction,
     value_bytes_max: u64,
     pages: &'a Overlay<'a>,
     ids: &'a mut TreeIds,
@@ -147,8 +149,20 @@ impl<'a> View<'a> {
         ids: &'a mut TreeIds,
     ) -> Self {
         let (now_ms, value_bytes_max) = (call.time_ms(at.now_ms), at.value_bytes_max);
-        let (written, events) = Default::default();
-        Self { call, now_ms, value_bytes_max, pages, ids, entries, written, events, draws: 0, series: None }
+        let (correction, (written, events, draws, series)) = (at.correction, Default::default());
+        Self {
+            call,
+            now_ms,
+            correction,
+            value_bytes_max,
+            pages,
+            ids,
+            entries,
+            written,
+            events,
+            draws,
+            series,
+        }
     }
 
     /// Runs the function of its call.
@@ -168,6 +182,18 @@ impl<'a> View<'a> {
     /// Returns cluster time, in milliseconds since 1970. It stands still during a command.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    /// Returns the same moment as Unix time, which clients name and see.
+    #[doc(hidden)]
+    pub fn unix_ms(&self) -> u64 {
+        self.correction.to_unix_ms(self.now_ms)
+    }
+
+    /// Returns the distance between the two.
+    #[doc(hidden)]
+    pub fn correction(&self) -> Correction {
+        self.correction
     }
 
     /// Returns the settings of the call.

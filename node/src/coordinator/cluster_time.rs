@@ -28,11 +28,28 @@ impl Coordinator {
     /// Returns cluster time for a lease that is granted now, in microseconds; `None` while it
     /// is undecided.
     pub(super) fn time_to_grant(self: &Arc<Self>) -> Option<u64> {
-        let (voters, patience_ms) = (self.topology.voters(), self.topology.state().lease_length_ms()?);
+        let (voters, state) = (self.topology.voters(), self.topology.state());
+        let (patience_ms, correction_ms) = (state.lease_length_ms()?, state.correction_ms());
         let granted = self.with_time_keeper(|keeper| {
-            self.plane.time().with_clock(|clock, now_ms| keeper.grant(clock, &voters, patience_ms, now_ms))
+            self.plane
+                .time()
+                .with_clock(|clock, now_ms| keeper.grant(clock, &voters, patience_ms, correction_ms, now_ms))
         });
         granted.flatten()
+    }
+
+    /// Proposes that absolute times follow the wall clocks, if most of these agree on another time.
+    pub(super) async fn follow_wall_clocks(&self) {
+        let (state, now_ms) = (self.topology.state(), self.host.monotonic_ms());
+        // A term gets its keeper from the first request for a lease.
+        let due_ms = self.time_keeper.lock().as_mut().and_then(|(_, keeper)| {
+            keeper.held_correction_ms(state.correction_due_ms(keeper.offsets(now_ms)), now_ms)
+        });
+        if let Some(correction_ms) = due_ms
+            && let Err(error) = self.control.propose_here(vec![state.correction_to(correction_ms)]).await
+        {
+            tracing::debug!(%error, "could not correct the cluster's time; this node retries");
+        }
     }
 
     /// Returns whether cluster time survives if these nodes become the only voters. A node that has just

@@ -78,6 +78,7 @@ impl Coordinator {
             self.retire_left().await;
             self.spread_over_machines().await;
             self.raise_protocol().await;
+            self.follow_wall_clocks().await;
         }
     }
 

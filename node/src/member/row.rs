@@ -52,7 +52,7 @@ impl Member {
             primaries: led.clone().count() as u32,
             keys: Some(led.map(|partition| self.plane.engine().client_stats(partition).live_keys).sum()),
             ring_share: mine as f64 / (named.max(1)) as f64,
-            clock_offset_ms: self.plane.time_report().offset_ms,
+            clock_offset_ms: self.plane.clock_offset_ms(),
             live_bytes: engine.live_bytes,
             disk_free_bytes: disk.space.free_bytes,
             disk_total_bytes: disk.space.total_bytes,

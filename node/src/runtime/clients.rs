@@ -40,7 +40,7 @@ use crate::frontend::security::{Held, Security};
 use crate::frontend::threads::ClientThreads;
 use crate::frontend::{http, memcached, resp};
 use crate::id::{Epoch, Partition};
-use crate::kv::{Failure, Newest, Operation, ScanPage};
+use crate::kv::{Correction, Failure, Newest, Operation, ScanPage};
 use crate::logging;
 #[cfg(all(feature = "mutations", debug_assertions))]
 use crate::supervise::Part;
@@ -182,6 +182,10 @@ impl Keyspace for NodeKeyspace {
 
     fn cluster_ms(&self) -> u64 {
         self.0.plane.cluster_ms()
+    }
+
+    fn correction(&self) -> Correction {
+        self.0.plane.correction()
     }
 
     fn submit(&self, operation: Operation) -> Ticket {

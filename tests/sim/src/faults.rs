@@ -309,6 +309,7 @@ impl World {
         // The outage of a rebooted node lasts until it has recorded cluster time (docs/cluster-time.md).
         let process = self.nodes[node].process.as_ref();
         if alone && process.is_some_and(|process| process.node.plane.has_recorded_time()) {
+            let skew_ms = skew_ms + crate::wall_clocks::own_skew_ms(node);
             self.note(&format!("the wall clock of node {node} is set, wrong by {skew_ms} ms"));
             self.nodes[node].clocks.set_wall_clock(skew_ms);
         }

@@ -32,6 +32,7 @@ mod streams;
 mod takeover;
 pub mod together;
 mod walks;
+mod wall_clocks;
 pub mod world;
 
 pub use resp::former_bugs::{FORMER_BUGS, FormerBug};

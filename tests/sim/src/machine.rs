@@ -23,7 +23,7 @@ pub const WALL_BEGIN_MS: u64 = 1_700_000_000_000;
 pub const WALL_SKEW_MS_MAX: i64 = 2 * 365 * 86_400_000;
 /// Time after which a wall clock that was set survives a power loss, in microseconds: longer than nodes take
 /// to record it.
-const KEPT_AFTER_US: u64 = 5_000_000;
+pub(crate) const KEPT_AFTER_US: u64 = 5_000_000;
 /// Largest error of a wall clock that an operator keeps right, in milliseconds.
 const WALL_SKEW_MS_KEPT: i64 = 500;
 /// Largest drift of a clock, in millionths: two clocks are 1 % apart at most.
@@ -84,12 +84,12 @@ pub struct Clocks {
 impl Clocks {
     /// Draws the clocks of a machine. Most drift by less than 200 millionths and are wrong by less than half
     /// a second; some are far worse.
-    pub fn draw(rng: &mut StdRng) -> Self {
+    pub fn draw(rng: &mut StdRng, node: usize) -> Self {
         let drift_ppm = match rng.random_ratio(3, 4) {
             true => rng.random_range(-200..=200),
             false => rng.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX),
         };
-        let wall_skew_ms = Arc::new(AtomicI64::new(draw_skew(rng)));
+        let wall_skew_ms = Arc::new(AtomicI64::new(draw_skew(rng) + crate::wall_clocks::own_skew_ms(node)));
         Self {
             drift_ppm,
             offset_ms: rng.random_range(1_000..1_000_000),

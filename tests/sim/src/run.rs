@@ -48,6 +48,7 @@ use crate::sequences::{LAYOUTS, search};
 use crate::settings::{self, Choice};
 use crate::sides;
 use crate::walks::Walks;
+use crate::wall_clocks;
 use crate::world::{Shape, SimNode, World};
 
 /// Partitions of most seeds: enough for those of the clients to be on several nodes, at a third of the time
@@ -112,6 +113,7 @@ pub fn run(seed: u64, attack: Attack) -> Result<Report, Failed> {
     }
     let faults = faults_of(seed, attack).profile;
     settings::choose(seed, &[attack.profile, faults]);
+    wall_clocks::choose(attack.profile);
     on_virtual_time(seed, move || {
         MAY_LOSE.set(faults.may_lose_writes());
         simulate(seed, attack)
@@ -338,6 +340,9 @@ async fn begin(
 ) -> Result<Option<Collections>, String> {
     crate::pace::let_threads_stall(syncs_at_once(shape));
     wait_healed(world, watched, FORM_MAX).await.map_err(|why| format!("the cluster did not form: {why}"))?;
+    if settings::has(Choice::CorrectedClock) {
+        wall_clocks::correct(rng, world, watched).await?;
+    }
     crate::pace::let_threads_stall(true);
     world.lock().note("the cluster is formed");
     let collections =
@@ -410,7 +415,7 @@ fn keeps_transactions(profile: Profile) -> bool {
     matches!(profile, Profile::Mixed | Profile::Membership | Profile::Half)
 }
 
-async fn apply_faults(
+pub(crate) async fn apply_faults(
     world: &Arc<Mutex<World>>,
     watched: &mut [Box<dyn Watch>],
     schedule: &[(u64, Fault)],

@@ -47,6 +47,8 @@ pub enum Choice {
     LoneWrites,
     /// Each two nodes share a machine.
     SharedMachines,
+    /// Before the faults, all wall clocks are set to another time.
+    CorrectedClock,
 }
 
 static CHOSEN: OnceLock<Vec<Choice>> = OnceLock::new();
@@ -61,10 +63,12 @@ fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
     match (choice, kind) {
         (_, Sequences) => Some("its clusters are listed"),
         (
-            Choice::CopiedDirectory | Choice::DeathInPlan,
+            Choice::CopiedDirectory | Choice::DeathInPlan | Choice::CorrectedClock,
             Mixed | Membership | Half | History | Collections | Large | Scripts,
         ) => None,
-        (Choice::CopiedDirectory | Choice::DeathInPlan, _) => Some("it has a course of its own"),
+        (Choice::CopiedDirectory | Choice::DeathInPlan | Choice::CorrectedClock, _) => {
+            Some("it has a course of its own")
+        }
         (Choice::SharedMachines, Mixed | Membership | Half | History | Collections | Large) => None,
         (Choice::SharedMachines, _) => Some("it needs keys whose copies are on given nodes"),
         (Choice::Together | Choice::Witness, _) if !together::fits(kind) => {

@@ -365,7 +365,7 @@ impl World {
         let mut id = [0xff; 32];
         // Beyond 256 nodes the second byte distinguishes them.
         (id[0], id[1]) = (number as u8, 0xff - (number >> 8) as u8);
-        let mut clocks = Clocks::draw(&mut self.rng);
+        let mut clocks = Clocks::draw(&mut self.rng, number);
         if self.cluster_id != CLUSTER {
             clocks.drift_ppm = 0;
             clocks.set_wall_clock(0);

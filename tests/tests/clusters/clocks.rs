@@ -1,6 +1,8 @@
 //! Nodes with wrong wall clocks: by three seconds in both directions, and by two years. Keys nevertheless
 //! expire in true time, also across failovers and restarts.
 
+mod corrected;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use caskade_api::databases::Databases;
+use caskade_commands::content::in_unix_time;
 use caskade_commands::dump;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, all_partitions};
 use caskade_engine::spaces::{Database, Space, client_key, space_of};
 use caskade_engine::{Record, Version};
+use caskade_kv::Correction;
 use caskade_kv::collection::{Kind, Source};
 
 use super::encoder::Survey;
@@ -30,6 +32,8 @@ pub(super) struct Keys {
     pub(super) only: Option<Database>,
     /// Time up to which keys have expired, in milliseconds since 1970; 0: unknown.
     pub(super) time_ms: u64,
+    /// The distance of Unix time from the times in the store.
+    pub(super) correction: Correction,
     /// Whether keys are missing, or older than they were.
     pub(super) is_damaged: bool,
     /// Whether the store is a node's, of which the readable keys are better than none.
@@ -58,7 +62,7 @@ impl Keys {
             is_whole &= record.is_some();
             ensure!(is_whole || self.is_rescue, "the copy of the keys on this machine is damaged");
             let Some(record) = record.filter(|record| record.is_present(self.time_ms)) else { return Ok(()) };
-            take(self.database_of(&record.key), record)
+            take(self.database_of(&record.key), &in_unix_time(record, self.correction))
         })?;
         bar.finish_and_clear();
         Ok(is_whole)

@@ -190,7 +190,7 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
     let prefix = args.prefix.as_encoded_bytes();
     let job = |cluster_id| Job { cluster_id, prefix: prefix.to_vec() };
     if let Some(directory) = &args.store {
-        let Stopped { store, is_damaged, databases, libraries, gaps } =
+        let Stopped { store, is_damaged, databases, correction, libraries, gaps } =
             block_in_place(|| stopped::open(&store_in(directory)))?;
         (progress.libraries, progress.gaps) = (Some(libraries), gaps);
         *place = args.output.as_ref().map(|output| Workplace::beside(output, &job(None))).transpose()?;
@@ -200,6 +200,7 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
             databases,
             only: target.read().ok().and_then(|target| target.login.database()),
             time_ms: 0,
+            correction,
             is_damaged,
             is_rescue: true,
         });
@@ -224,6 +225,7 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
         databases,
         only,
         time_ms: 0,
+        correction: caskade_kv::Correction::NONE,
         is_damaged: false,
         is_rescue: false,
     };

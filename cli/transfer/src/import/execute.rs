@@ -75,7 +75,8 @@ impl Machine<'_> {
             Some(entry) => Ok(entry.as_ref().and_then(Entry::to_record)),
             None => spill.record(key),
         };
-        let at = At { now_ms: 0, version: 2, value_bytes_max: u64::MAX };
+        let at =
+            At { now_ms: 0, version: 2, value_bytes_max: u64::MAX, correction: caskade_kv::Correction::NONE };
         let transaction = Transaction::of(call.into());
         let done = match conclude_as(spill.new_id(), caskade_commands::function, &transaction, &at, read) {
             Ok(done) => done,

@@ -36,7 +36,12 @@ use super::stage::{AFTER_UNKNOWN, Content, Entry, Stage};
 /// Longest string of Redis in bytes.
 pub(super) const STRING_BYTES_MAX: usize = 512 << 20;
 /// Nothing has expired at time 0. A field of BITFIELD may end 8 bytes after the longest string.
-const AT: At = At { now_ms: 0, version: 1, value_bytes_max: STRING_BYTES_MAX as u64 + 8 };
+const AT: At = At {
+    now_ms: 0,
+    version: 1,
+    value_bytes_max: STRING_BYTES_MAX as u64 + 8,
+    correction: caskade_kv::Correction::NONE,
+};
 const NOT_COMPUTED: &str = "only Redis can compute the key from its commands; run BGREWRITEAOF there";
 
 /// Reason for which a command is not applied.

@@ -18,6 +18,7 @@ use caskade_data::stopped::{Open, OpenShare};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{PARTITIONS, Partition, all_partitions, partition_of};
 use caskade_engine::{Record, Version};
+use caskade_kv::Correction;
 
 use crate::collections::names::{Key, Keys};
 use crate::output::count;
@@ -31,6 +32,8 @@ pub(crate) struct Stopped {
     pub(crate) store: Store,
     pub(crate) is_damaged: bool,
     pub(crate) databases: Databases,
+    /// The distance of Unix time from the times in the records.
+    pub(crate) correction: Correction,
     /// The code of each library of functions.
     pub(crate) libraries: Vec<Vec<u8>>,
     /// A sentence for each reason other than damage for which the keys may differ from the cluster's.
@@ -41,6 +44,7 @@ pub(crate) struct Stopped {
 #[derive(Default)]
 struct State {
     databases: Databases,
+    correction: Correction,
     libraries: Vec<Vec<u8>>,
     /// The partitions of which the node had every acknowledged write.
     in_sync: BTreeSet<Partition>,
@@ -66,6 +70,7 @@ impl State {
         let partitions = all_partitions().zip(&state.partitions);
         Ok(Self {
             databases: Numbering::decode(&document(DocumentName::DATABASES)).context(unknown)?.databases,
+            correction: Correction(state.correction_ms()),
             libraries,
             in_sync: partitions.filter(|(_, it)| it.is_in_sync(node)).map(|(number, _)| number).collect(),
         })
@@ -77,7 +82,7 @@ pub(crate) fn open(path: &Path) -> anyhow::Result<Stopped> {
     ensure!(path.is_dir(), "{} is no directory", path.display());
     let (store, recovery) = read_only::open(path)?;
     let mut gaps = Vec::new();
-    let State { databases, libraries, in_sync } = match State::beside(path) {
+    let State { databases, correction, libraries, in_sync } = match State::beside(path) {
         Ok(state) if state.in_sync.len() < PARTITIONS.into() => {
             gaps.push(format!(
                 "the node had every write of only {} of the {PARTITIONS} partitions; keys of the others \
@@ -117,7 +122,7 @@ pub(crate) fn open(path: &Path) -> anyhow::Result<Stopped> {
     for share in open.shares {
         apply(&store, share.records).context("cannot apply an open transaction in memory")?;
     }
-    Ok(Stopped { store, is_damaged: recovery.is_damaged(), databases, libraries, gaps })
+    Ok(Stopped { store, is_damaged: recovery.is_damaged(), databases, correction, libraries, gaps })
 }
 
 /// Returns the keys whose newest writes a store has only as votes. Blocks.

@@ -14,5 +14,7 @@ caskade_engine::planted_bugs! {
         CopiesShareMachine,
         /// R17: a last in-sync replica that went back serves before the other copies are merged.
         OlderCopyServes,
+        /// Absolute times do not follow the wall clocks when most of them were set.
+        ClocksStayUncorrected,
     }
 }

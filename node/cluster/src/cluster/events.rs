@@ -76,6 +76,7 @@ enum Kind {
     Migration,
     Failover,
     Admin,
+    Clock,
 }
 
 /// Two states and the events of their differences.
@@ -112,6 +113,7 @@ impl<'a> Differences<'a> {
             Kind::Migration => "migration",
             Kind::Failover => "failover",
             Kind::Admin => "admin",
+            Kind::Clock => "clock",
         };
         self.events.push(Event {
             time_ms: self.time_ms,

@@ -8,6 +8,7 @@ pub mod awaited;
 pub mod branch;
 #[doc(hidden)]
 pub mod bugs;
+mod correction;
 mod drain;
 pub mod emptied;
 pub mod events;

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -39,8 +40,16 @@ pub(super) const PREDECESSOR: u16 = 10;
 pub(super) const FEED_GAPS: u16 = 11;
 /// Number of the copies for which partitions wait after a directory went back.
 pub(super) const AWAITED: u16 = 14;
+/// Number of the correction of cluster time.
+pub(super) const CORRECTION: u16 = 15;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
 // `DocumentName::LIMITS` has number 17.
+
+/// Returns the text of a part with this value.
+pub(super) fn text_of<T: Serialize>(value: &T) -> Bytes {
+    // Lists and maps of numbers always encode.
+    bincode::serde::encode_to_vec(value, bincode::config::standard()).unwrap_or_default().into()
+}
 
 impl ClusterState {
     /// Returns the epoch of the newest change of a document that decides the outcome of requests. The
@@ -68,9 +77,7 @@ impl ClusterState {
         value: &T,
         since: Epoch,
     ) {
-        // Lists and maps of numbers always encode.
-        let text = bincode::serde::encode_to_vec(value, bincode::config::standard()).unwrap_or_default();
-        let document = Document { since, text: text.into() };
+        let document = Document { since, text: text_of(value) };
         Arc::make_mut(&mut self.documents).insert(DocumentName::Part { number, node }, document);
     }
 

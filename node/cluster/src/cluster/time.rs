@@ -36,6 +36,8 @@ const OFFSET_MS_FINE: u64 = 400;
 pub const BOUND_AHEAD_MS: u64 = 4_000;
 /// Age from which reports of wall clocks no longer steer, in milliseconds.
 const REPORT_MS_MAX: u64 = 10_000;
+/// Time for which the wall clocks must ask for a correction, in milliseconds.
+const CORRECTION_HELD_MS: u64 = 3_000;
 
 /// One node's estimate of cluster time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -342,6 +344,8 @@ pub struct TimeKeeper {
     read: Reports,
     /// Members that may remember cluster time: the coordinator guesses only after it has read their clocks.
     awaited: BTreeSet<NodeId>,
+    /// The correction that the wall clocks ask for, and since when.
+    asked: Option<(i64, u64)>,
 }
 
 type Reports = BTreeMap<NodeId, (u64, TimeReport)>;
@@ -364,6 +368,7 @@ impl TimeKeeper {
             reports: Reports::new(),
             read: Reports::new(),
             awaited: BTreeSet::new(),
+            asked: None,
         }
     }
 
@@ -403,12 +408,14 @@ impl TimeKeeper {
     ///
     /// `None` while the origin is undecided: the coordinator's own estimate is uncertain, and it has not read
     /// enough clocks (of `voters` and of awaited members). It waits for them for at most `patience_ms` after
-    /// its election. `clock` is the coordinator's.
+    /// its election. `clock` is the coordinator's. It is steered so that Unix time, which is `correction_ms`
+    /// ahead of it, approaches the wall clocks.
     pub fn grant<'a>(
         &mut self,
         clock: &mut ClusterClock,
         voters: impl IntoIterator<Item = &'a NodeId>,
         patience_ms: u64,
+        correction_ms: i64,
         now_ms: u64,
     ) -> Option<u64> {
         if self.decided.is_none() {
@@ -428,8 +435,18 @@ impl TimeKeeper {
             clock.decide(now_ms, time_us);
             self.decided = Some(Decided::Remembered);
         }
-        clock.lead(now_ms, slew_ppm(&self.offsets(now_ms)));
+        let offsets = self.offsets(now_ms).into_iter().map(|ms| ms.saturating_sub(correction_ms));
+        clock.lead(now_ms, slew_ppm(&Vec::from_iter(offsets)));
         Some(clock.best_us(now_ms))
+    }
+
+    /// Notes the correction that the wall clocks ask for now, and returns it once they have done so for
+    /// [`CORRECTION_HELD_MS`]. A process that stalls between reading its two clocks reports one wrong offset.
+    #[doc(hidden)]
+    pub fn held_correction_ms(&mut self, due_ms: Option<i64>, now_ms: u64) -> Option<i64> {
+        let held = self.asked.filter(|(asked_ms, _)| due_ms.is_some_and(|ms| ms.abs_diff(*asked_ms) <= 1000));
+        self.asked = held.or(due_ms.map(|due_ms| (due_ms, now_ms)));
+        due_ms.filter(|_| held.is_some_and(|(_, since_ms)| now_ms >= since_ms + CORRECTION_HELD_MS))
     }
 
     /// Returns whether the clocks of a majority of the voters are read, and one clock surely. If all that
@@ -472,7 +489,8 @@ impl TimeKeeper {
     }
 
     /// Returns by how much the wall clocks of recent reports are ahead of cluster time, in milliseconds.
-    fn offsets(&self, now_ms: u64) -> Vec<i64> {
+    #[doc(hidden)]
+    pub fn offsets(&self, now_ms: u64) -> Vec<i64> {
         let fresh = self.reports.values().filter(|(heard_ms, _)| heard_ms + REPORT_MS_MAX > now_ms);
         fresh.filter_map(|(_, report)| report.offset_ms).collect()
     }

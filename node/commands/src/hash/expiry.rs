@@ -48,7 +48,7 @@ fn for_each(
 
 pub(super) fn hexpire(args: &[Bytes], view: &mut View<'_>, unit: Unit) -> Result<Reply, Stop> {
     let (hash, now_ms) = (fields::open_or_create(view, arg(args, 1))?, view.now_ms());
-    let at_ms = options::deadline(unit, arg(args, 2), arg(args, 0), now_ms)?;
+    let at_ms = options::deadline(unit, arg(args, 2), arg(args, 0), view)?;
     let (condition, names) = options::condition_and_fields(args.get(3..).unwrap_or_default())?;
     for_each(view, hash, names, |hash, name| {
         if fields::get(hash, name)?.is_none() {
@@ -65,12 +65,14 @@ pub(super) fn hexpire(args: &[Bytes], view: &mut View<'_>, unit: Unit) -> Result
 
 pub(super) fn httl(args: &[Bytes], view: &mut View<'_>, unit: Unit) -> Result<Reply, Stop> {
     let hash = fields::open_or_create(view, arg(args, 1))?;
-    let (factor, origin_ms) = options::scale(unit, view.now_ms());
+    let ((factor, origin_ms), correction) = (options::scale(unit, view.unix_ms()), view.correction());
     for_each(view, hash, plain_fields(args)?, |hash, name| {
         let reply = match (fields::get(hash, name)?, fields::deadline(hash, name)?) {
             (None, _) => NO_FIELD,
             (_, None) => NO_DEADLINE,
-            (_, Some(at_ms)) => number(at_ms.saturating_sub(origin_ms).div_ceil(factor)),
+            (_, Some(at_ms)) => {
+                number(correction.to_unix_ms(at_ms).saturating_sub(origin_ms).div_ceil(factor))
+            }
         };
         Ok((reply, None))
     })
@@ -101,7 +103,7 @@ pub(super) fn hgetdel(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop
 
 pub(super) fn hgetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let (hash, now_ms) = (fields::open_or_create(view, arg(args, 1))?, view.now_ms());
-    let options = Options::read(args, false, now_ms)?;
+    let options = Options::read(args, false, view)?;
     for_each(view, hash, options.fields, |hash, name| {
         let Some(value) = fields::get(hash, name)? else { return Ok((Reply::Null, None)) };
         Ok((Reply::Bulk(value), apply(hash, name, options.change, now_ms)?))
@@ -110,7 +112,7 @@ pub(super) fn hgetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop>
 
 pub(super) fn hsetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let now_ms = view.now_ms();
-    let options = Options::read(args, true, now_ms)?;
+    let options = Options::read(args, true, view)?;
     let (mut hash, (pairs, _)) = (fields::open_or_create(view, arg(args, 1))?, options.fields.as_chunks());
     fields::preload_for_change(&hash, pairs.iter().map(|[name, _]| name))?;
     if let Some(present) = options.present {

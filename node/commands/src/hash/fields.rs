@@ -13,8 +13,8 @@
 //! field. Its alarm is due while it has dead fields, and else is its first deadline.
 
 use bytes::Bytes;
-use caskade_kv::collection::{Collection, Element, Item, Kind};
-use caskade_kv::{Event, Flaw, Reply, Stop, View};
+use caskade_kv::collection::{Collection, Element, Item, Kind, NUMBERS};
+use caskade_kv::{Correction, Event, Flaw, Reply, Stop, View};
 
 use super::order;
 use crate::arguments::{arg, ok};
@@ -30,18 +30,42 @@ const DEAD: usize = 0;
 const DEAD_UNTIL: usize = 1;
 /// The first deadline of a live field; 0 if none has one.
 const NEXT_DEADLINE: usize = 2;
+/// The signed milliseconds by which the deadlines are later than the trees state; 0 if there are none.
+const SHIFT: usize = 3;
 
 /// Dead fields that a client's command removes when it finds that fields have expired.
 const REMOVED_BY_COMMAND_MAX: u64 = 16;
 /// Dead fields that one alarm removes.
 const REMOVED_BY_ALARM_MAX: u64 = 256;
 
-fn decode(bytes: &[u8]) -> Result<u64, Stop> {
-    bytes.first_chunk().map(|bytes| u64::from_be_bytes(*bytes)).ok_or(Stop::Damaged)
+fn decode(hash: &Collection<'_>, bytes: &[u8]) -> Result<u64, Stop> {
+    let stored_ms = u64::from_be_bytes(*bytes.first_chunk().ok_or(Stop::Damaged)?);
+    Ok(stored_ms.saturating_add_signed(hash.numbers[SHIFT].cast_signed()))
 }
 
-fn index_key(deadline_ms: u64, name: &[u8]) -> Vec<u8> {
-    [&deadline_ms.to_be_bytes()[..], name].concat()
+fn encode(hash: &Collection<'_>, deadline_ms: u64) -> [u8; 8] {
+    deadline_ms.saturating_sub_signed(hash.numbers[SHIFT].cast_signed()).to_be_bytes()
+}
+
+fn index_key(deadline: &[u8], name: &[u8]) -> Vec<u8> {
+    [deadline, name].concat()
+}
+
+/// Moves all deadlines of a collection by changing only its head, so that its pages keep their checksums.
+pub(crate) fn shift_deadlines(alarm_ms: &mut u64, numbers: &mut [u64; NUMBERS], by: Correction) {
+    // Only a hash with deadlines has an alarm.
+    if *alarm_ms != 0 {
+        *alarm_ms = by.to_unix_ms(*alarm_ms);
+        numbers[DEAD_UNTIL] = by.to_unix_ms(numbers[DEAD_UNTIL]);
+        numbers[NEXT_DEADLINE] = by.to_unix_ms(numbers[NEXT_DEADLINE]);
+        numbers[SHIFT] = numbers[SHIFT].wrapping_add_signed(by.0);
+    }
+}
+
+/// Returns the number of the stored fields whose deadline is before a time.
+#[doc(hidden)]
+pub fn fields_due_before(hash: &Collection<'_>, time_ms: u64) -> Result<u64, Stop> {
+    hash.trees[BY_DEADLINE].rank(&encode(hash, time_ms))
 }
 
 /// Returns the number of the live fields.
@@ -51,7 +75,7 @@ pub(crate) fn len(hash: &Collection<'_>) -> u64 {
 
 /// Returns the deadline of a field, live or dead.
 pub(super) fn deadline(hash: &Collection<'_>, name: &[u8]) -> Result<Option<u64>, Stop> {
-    hash.trees[DEADLINES].map_get(name)?.map(|bytes| decode(&bytes)).transpose()
+    hash.trees[DEADLINES].map_get(name)?.map(|bytes| decode(hash, &bytes)).transpose()
 }
 
 /// Returns whether a field with this deadline would have expired. The clock of a new primary may be behind.
@@ -78,8 +102,8 @@ pub(super) fn preload_for_change<'n>(
     names: impl Iterator<Item = &'n Bytes> + Clone,
 ) -> Result<(), Stop> {
     preload(hash, names.clone())?;
-    hash.trees[BY_DEADLINE]
-        .preload(names.filter_map(|name| Some(index_key(deadline(hash, name).ok()??, name))))
+    let key_of = |name: &Bytes| Some(index_key(&hash.trees[DEADLINES].map_get(name).ok()??, name));
+    hash.trees[BY_DEADLINE].preload(names.filter_map(key_of))
 }
 
 /// Returns the value of a live field.
@@ -127,8 +151,8 @@ pub(super) fn persist(hash: &mut Collection<'_>, name: &[u8]) -> Result<bool, St
         return Ok(false);
     }
     let Some(bytes) = hash.trees[DEADLINES].map_remove(name)? else { return Ok(false) };
-    let deadline_ms = decode(&bytes)?;
-    hash.trees[BY_DEADLINE].remove(&index_key(deadline_ms, name))?;
+    let deadline_ms = decode(hash, &bytes)?;
+    hash.trees[BY_DEADLINE].remove(&index_key(&bytes, name))?;
     if is_past(hash, deadline_ms, 0) {
         hash.numbers[DEAD] = hash.numbers[DEAD].saturating_sub(1);
     } else if deadline_ms == hash.numbers[NEXT_DEADLINE] {
@@ -141,8 +165,9 @@ pub(super) fn persist(hash: &mut Collection<'_>, name: &[u8]) -> Result<bool, St
 /// Gives a live field a deadline that is not past.
 pub(super) fn expire(hash: &mut Collection<'_>, name: &[u8], deadline_ms: u64) -> Result<(), Stop> {
     persist(hash, name)?;
-    hash.trees[DEADLINES].map_insert(name, &deadline_ms.to_be_bytes())?;
-    hash.trees[BY_DEADLINE].insert(&index_key(deadline_ms, name), &[])?;
+    let bytes = encode(hash, deadline_ms);
+    hash.trees[DEADLINES].map_insert(name, &bytes)?;
+    hash.trees[BY_DEADLINE].insert(&index_key(&bytes, name), &[])?;
     let next = &mut hash.numbers[NEXT_DEADLINE];
     *next = if *next == 0 { deadline_ms } else { deadline_ms.min(*next) };
     settle(hash);
@@ -151,7 +176,7 @@ pub(super) fn expire(hash: &mut Collection<'_>, name: &[u8], deadline_ms: u64) -
 
 fn find_next_deadline(hash: &mut Collection<'_>) -> Result<(), Stop> {
     let first_live = hash.trees[BY_DEADLINE].at(hash.numbers[DEAD])?;
-    hash.numbers[NEXT_DEADLINE] = first_live.map_or(Ok(0), |item| decode(&item.key))?;
+    hash.numbers[NEXT_DEADLINE] = first_live.map_or(Ok(0), |item| decode(hash, &item.key))?;
     Ok(())
 }
 
@@ -159,6 +184,9 @@ fn find_next_deadline(hash: &mut Collection<'_>) -> Result<(), Stop> {
 fn settle(hash: &mut Collection<'_>) {
     if hash.numbers[DEAD] == 0 {
         (hash.numbers[DEAD_UNTIL], hash.alarm_ms) = (0, hash.numbers[NEXT_DEADLINE]);
+    }
+    if hash.alarm_ms == 0 {
+        hash.numbers[SHIFT] = 0;
     }
 }
 
@@ -178,7 +206,7 @@ fn has_due_fields(hash: &Collection<'_>, now_ms: u64) -> bool {
 /// Makes all due fields dead, and removes up to `removed_max` dead ones.
 fn reap(hash: &mut Collection<'_>, now_ms: u64, removed_max: u64) -> Result<(), Stop> {
     if has_due_fields(hash, now_ms) {
-        hash.numbers[DEAD] = hash.trees[BY_DEADLINE].rank(&now_ms.saturating_add(1).to_be_bytes())?;
+        hash.numbers[DEAD] = fields_due_before(hash, now_ms.saturating_add(1))?;
         hash.numbers[DEAD_UNTIL] = now_ms;
         find_next_deadline(hash)?;
     }

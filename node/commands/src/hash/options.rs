@@ -2,7 +2,7 @@
 //! accepts all that Redis 7.4 does, and also options after the fields.
 
 use bytes::Bytes;
-use caskade_kv::Stop;
+use caskade_kv::{Stop, View};
 
 use crate::arguments::{Unit, arg, integer, invalid_expiry, is, wrong_arity};
 use crate::counts::at_least;
@@ -23,12 +23,15 @@ pub(super) fn plain_fields(args: &[Bytes]) -> Result<&[Bytes], Stop> {
     }
 }
 
-/// Parses a deadline, in milliseconds since 1970. It may be past.
-pub(super) fn deadline(unit: Unit, text: &[u8], command: &Bytes, now_ms: u64) -> Result<u64, Stop> {
+/// Parses a deadline, and returns its cluster time. It may be past.
+pub(super) fn deadline(unit: Unit, text: &[u8], command: &Bytes, view: &View<'_>) -> Result<u64, Stop> {
     let number = u64::try_from(integer(text)?).map_err(|_| "ERR invalid expire time, must be >= 0")?;
-    let (factor, origin_ms) = scale(unit, now_ms);
+    let (factor, origin_ms) = scale(unit, view.unix_ms());
     let at_ms = number.saturating_mul(factor).saturating_add(origin_ms);
-    if at_ms > DEADLINE_MS_MAX { Err(invalid_expiry(&String::from_utf8_lossy(command))) } else { Ok(at_ms) }
+    if at_ms > DEADLINE_MS_MAX {
+        return Err(invalid_expiry(&String::from_utf8_lossy(command)));
+    }
+    Ok(view.correction().to_cluster_ms(at_ms))
 }
 
 /// Returns the milliseconds of a unit, and the time from which it counts.
@@ -133,7 +136,7 @@ pub(super) struct Options<'a> {
 
 impl<'a> Options<'a> {
     /// Reads all arguments. `sets`: the command is HSETEX.
-    pub(super) fn read(args: &'a [Bytes], sets: bool, now_ms: u64) -> Result<Self, Stop> {
+    pub(super) fn read(args: &'a [Bytes], sets: bool, view: &View<'_>) -> Result<Self, Stop> {
         let (default, other, other_word) = if sets {
             (Change::Remove, Change::Keep, "KEEPTTL")
         } else {
@@ -161,7 +164,7 @@ impl<'a> Options<'a> {
                 change = Some(other);
                 if let Some(unit) = unit {
                     let (time, rest) = rest.split_first().ok_or("ERR missing expire time")?;
-                    (change, words) = (Some(Change::To(deadline(unit, time, arg(args, 0), now_ms)?)), rest);
+                    (change, words) = (Some(Change::To(deadline(unit, time, arg(args, 0), view)?)), rest);
                 }
             } else if sets && (is(word, "fxx") || is(word, "fnx")) {
                 if present.replace(is(word, "fxx")).is_some() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use caskade_kv::answer_alarm;
-use caskade_kv::{At, Effect, Entry, Failure, Reply, Tuning, conclude_with};
+use caskade_kv::{At, Correction, Effect, Entry, Failure, Reply, Tuning, conclude_with};
 use proptest::prelude::*;
 
 use crate::testing::{Store, shown};
@@ -27,7 +27,12 @@ fn answer(store: &mut Store) -> Option<usize> {
     let (alarm, _) = alarm(store).filter(|(_, at_ms)| *at_ms <= store.now_ms)?;
     let transaction = answer_alarm(alarm.clone(), store.entries[&alarm].value.clone(), store.tuning);
     store.calls += 1;
-    let at = At { now_ms: store.now_ms, version: store.calls, value_bytes_max: 1 << 20 };
+    let at = At {
+        now_ms: store.now_ms,
+        version: store.calls,
+        value_bytes_max: 1 << 20,
+        correction: Correction::NONE,
+    };
     let read = |key: &Bytes| Ok::<_, Failure>(store.entries.get(key).cloned());
     let mut written = 0;
     for (key, effect) in conclude_with(crate::function, &transaction, &at, read).unwrap().effects {
@@ -83,6 +88,16 @@ fn step(model: &mut Model, now_ms: u64, (choice, first, count): (u8, u64, u64)) 
     }
 }
 
+/// Shifts all times, as a restore into a cluster with another correction does.
+fn move_to_other_clock(store: &mut Store, model: &mut Model, by: Correction) {
+    store.now_ms = by.to_unix_ms(store.now_ms);
+    for entry in store.entries.values_mut() {
+        entry.value = crate::content::shifted_value(&entry.value, entry.user_flags, by);
+        entry.expiry_ms = by.to_unix_ms(entry.expiry_ms);
+    }
+    model.values_mut().filter_map(|field| field.1.as_mut()).for_each(|ms| *ms = by.to_unix_ms(*ms));
+}
+
 fn pairs(reply: Option<Reply>) -> BTreeSet<(String, String)> {
     let Some(Reply::Map(pairs) | Reply::Pairs(pairs)) = reply else { panic!("{reply:?}") };
     pairs.iter().map(|(name, value)| (shown(name), shown(value))).collect()
@@ -99,6 +114,9 @@ proptest! {
         let (mut store, mut model) = (store(page_bytes), Model::new());
         for (choice, waited_ms, alarms) in steps {
             store.now_ms += waited_ms;
+            if let 1 | 2 = alarms {
+                move_to_other_clock(&mut store, &mut model, Correction(if alarms == 1 { 9 } else { -7 }));
+            }
             let now_ms = store.now_ms;
             let is_live = |_: &String, field: &mut (i64, Option<u64>)|
                 field.1.is_none_or(|at_ms| at_ms > now_ms);

@@ -163,7 +163,7 @@ pub(super) fn xadd(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
         return Ok(Reply::Null);
     }
     let mut stream = view.open_or_create(arg(args, 1), Kind::Stream)?;
-    let id = new_id.after(stream.last_id(), view.now_ms())?;
+    let id = new_id.after(stream.last_id(), view.unix_ms())?;
     stream.append(id, texts.iter())?;
     let trimmed = options.trim(&mut stream, view.tuning().stream_node_entries.into())?;
     view.save(stream, if trimmed > 0 { &[Event::XAdd, Event::XTrim] } else { &[Event::XAdd] })?;

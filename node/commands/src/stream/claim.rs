@@ -80,7 +80,7 @@ fn number_of(text: &[u8], what: &str, command: &str) -> Result<i64, Stop> {
 }
 
 pub(super) fn xclaim(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
-    let ((mut stream, mut group), now_ms) = (open_group(args, view)?, view.now_ms());
+    let ((mut stream, mut group), now_ms) = (open_group(args, view)?, view.unix_ms());
     let idle_ms = number_of(arg(args, 4), "min-idle-time", "XCLAIM")?;
     let ids: Vec<Id> = args[5..].iter().map_while(|text| Id::parse(text).ok()).collect();
     let (mut terms, mut words) = (Terms { idle_ms, ..Terms::default() }, args[5 + ids.len()..].iter());
@@ -118,7 +118,7 @@ pub(super) fn xclaim(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop>
 }
 
 pub(super) fn xautoclaim(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
-    let (idle_ms, now_ms) = (number_of(arg(args, 4), "min-idle-time", "XAUTOCLAIM")?, view.now_ms());
+    let (idle_ms, now_ms) = (number_of(arg(args, 4), "min-idle-time", "XAUTOCLAIM")?, view.unix_ms());
     let (mut from, mut count) = (Some(Id::parse_start(arg(args, 5))?), 100);
     let (mut terms, mut words) =
         (Terms { idle_ms, delivered_ms: now_ms, ..Terms::default() }, args[6..].iter());

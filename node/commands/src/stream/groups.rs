@@ -107,7 +107,7 @@ pub(super) fn destroy(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop
 pub(super) fn create_consumer(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let mut stream = existing(args, view)?;
     let group = named_group(args, &stream)?;
-    let (consumer, true) = stream.see_consumer(&group, arg(args, 4), view.now_ms())? else {
+    let (consumer, true) = stream.see_consumer(&group, arg(args, 4), view.unix_ms())? else {
         return Ok(number(0));
     };
     stream.put_consumer(&group, &consumer)?;

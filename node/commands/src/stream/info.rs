@@ -31,7 +31,7 @@ fn position(progress: &Progress, group: &Group) -> [(&'static str, Reply); 3] {
 
 pub(super) fn consumers(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let stream = existing(args, view)?;
-    let (group, since) = (named_group(args, &stream)?, |ms| number(view.now_ms().saturating_sub(ms)));
+    let (group, since) = (named_group(args, &stream)?, |ms| number(view.unix_ms().saturating_sub(ms)));
     let describe = |consumer: Consumer| {
         Ok(map([
             ("name", Reply::Bulk(consumer.name.clone())),

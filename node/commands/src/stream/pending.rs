@@ -41,7 +41,7 @@ pub(super) fn xpending(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Sto
     let [start, end, count, consumer @ ..] = rest else { return Err(syntax_error()) };
     let count = integer(count)?.max(0).unsigned_abs();
     let ids = Id::parse_interval(start, end)?;
-    let ((stream, group), now_ms) = (open_group(args, view)?, view.now_ms());
+    let ((stream, group), now_ms) = (open_group(args, view)?, view.unix_ms());
     let consumer = match consumer.first().map(|name| stream.consumer(&group, name)).transpose()? {
         Some(None) => return Ok(Reply::Array(Vec::new())),
         consumer => consumer.flatten(),

@@ -219,7 +219,7 @@ pub(crate) fn read_group_again(args: &[Bytes], view: &mut View<'_>) -> Result<Re
 
 /// `notes_visit`: a consumer that gets nothing counts as seen, too.
 fn read_group(args: &[Bytes], view: &mut View<'_>, notes_visit: bool) -> Result<Reply, Stop> {
-    let (request, now_ms) = (Request::read(&args[1..], true)?, view.now_ms());
+    let (request, now_ms) = (Request::read(&args[1..], true)?, view.unix_ms());
     let (name, consumer) = request.reader.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     let mut found = Vec::new();
     for (key, text) in request.keys.iter().zip(request.ids) {
@@ -264,7 +264,7 @@ pub(crate) fn next_claim(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, S
             }
         }
     }
-    let left_ms = |delivered_ms| idle_ms.saturating_sub(view.now_ms().saturating_sub(delivered_ms));
+    let left_ms = |delivered_ms| idle_ms.saturating_sub(view.unix_ms().saturating_sub(delivered_ms));
     Ok(oldest_ms.map_or(Reply::Null, |oldest_ms| number(left_ms(oldest_ms))))
 }
 

@@ -628,14 +628,15 @@ impl Cells {
         let lease = self.shared.lease.now();
         // Without a lease nothing is executed, so the times do not matter.
         let now_ms = lease.map_or(0, |lease| lease.now_ms);
-        let gives_times =
-            self.shared.engine.keeps_history() && self.shared.view.load().state.uses_protocol_2();
+        let view = self.shared.view.load();
+        let gives_times = self.shared.engine.keeps_history() && view.state.uses_protocol_2();
         let (cluster_ms, error_ms) = self.shared.time.at_ms_with_error(now_ms);
         let waits_for_moment = self.shared.pause.is_on(now_ms) && !planted(Mutation::MomentWithoutPause);
         let now = Conditions {
             leased: lease.is_some(),
             now_ms,
             cluster_ms,
+            correction: view.correction,
             pending_max: self.shared.limits.pending_max.saturating_mul(PARTITIONS.into()),
             value_bytes_max: self.shared.limits.value_bytes_max,
             notified: self.shared.notifications.classes(),

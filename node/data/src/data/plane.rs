@@ -40,7 +40,7 @@ use crate::cluster::time::TimeReport;
 use crate::disk::DiskState;
 use crate::exchange::Ticket;
 use crate::id::{Incarnation, NodeId, Partition};
-use crate::kv::{Failure, Functions, Newest, Operation, ScanPage};
+use crate::kv::{Correction, Failure, Functions, Newest, Operation, ScanPage};
 use crate::net::Refusals;
 use crate::tracking::Tracking;
 
@@ -331,6 +331,19 @@ impl Plane {
     /// with. It never decreases while the node has a lease.
     pub fn cluster_ms(&self) -> u64 {
         self.shared.time.now_ms()
+    }
+
+    /// Returns the distance of Unix time, which clients see, from cluster time.
+    #[doc(hidden)]
+    pub fn correction(&self) -> Correction {
+        self.shared.correction()
+    }
+
+    /// Returns by how many milliseconds this node's wall clock is ahead of the time that clients see; `None`
+    /// while the node only guesses that time.
+    #[doc(hidden)]
+    pub fn clock_offset_ms(&self) -> Option<i64> {
+        Some(self.shared.time.report().offset_ms?.saturating_sub(self.correction().0))
     }
 
     /// Returns this node's estimate of cluster time.

@@ -460,6 +460,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             now_ms: now.cluster_ms,
             version: version(self.term(), self.last() + 1),
             value_bytes_max: now.value_bytes_max,
+            correction: now.correction,
         }
     }
 }

@@ -152,6 +152,8 @@ pub(crate) struct Conditions {
     pub(crate) now_ms: u64,
     /// Cluster time, in milliseconds since 1970.
     pub(crate) cluster_ms: u64,
+    /// Distance of Unix time from it.
+    pub(crate) correction: crate::kv::Correction,
     /// Upper bound of the pending writes of the partition.
     pub(crate) pending_max: usize,
     /// Upper bound of the bytes of a computed value.

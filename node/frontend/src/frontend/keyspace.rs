@@ -290,6 +290,12 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Returns this node's estimate of cluster time, in milliseconds since 1970.
     fn cluster_ms(&self) -> u64;
 
+    /// Returns the distance of Unix time, which clients name and see, from cluster time.
+    #[doc(hidden)]
+    fn correction(&self) -> crate::kv::Correction {
+        crate::kv::Correction::NONE
+    }
+
     /// Returns whether the node redirects clients to a key's primary instead of forwarding their commands.
     fn redirects(&self) -> bool {
         false

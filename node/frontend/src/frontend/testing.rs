@@ -62,7 +62,12 @@ impl Memory {
     fn execute(&self, operation: &Operation) -> Result<Outcome, Failure> {
         let mut entries = self.entries.lock();
         let version = self.versions.fetch_add(1, Ordering::Relaxed) + 1;
-        let at = At { now_ms: wall_ms(), version, value_bytes_max: self.value_bytes_max as u64 };
+        let at = At {
+            now_ms: wall_ms(),
+            version,
+            value_bytes_max: self.value_bytes_max as u64,
+            correction: crate::kv::Correction::NONE,
+        };
         let (effects, outcome) = match &operation.action {
             Action::Transaction(transaction) => {
                 let read = |key: &Bytes| Ok::<_, Failure>(entries.get(key).cloned());

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{Field, FieldAction, Overflow};
 
-const AT: At = At { now_ms: 10, version: 100, value_bytes_max: 1120 };
+const AT: At = At { now_ms: 10, version: 100, value_bytes_max: 1120, correction: crate::Correction::NONE };
 
 fn stored(key: &Bytes) -> Result<Option<Entry>, Failure> {
     let value = Bytes::from_iter((0..1100).map(|at| at as u8));

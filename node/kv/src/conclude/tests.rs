@@ -7,7 +7,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::{ActionError, Condition, Deadline, ExpireCondition, ExpiryPolicy};
 
-const AT: At = At { now_ms: 1000, version: 50, value_bytes_max: 1 << 20 };
+const AT: At =
+    At { now_ms: 1000, version: 50, value_bytes_max: 1 << 20, correction: crate::Correction::NONE };
 
 type Store = BTreeMap<Bytes, Entry>;
 

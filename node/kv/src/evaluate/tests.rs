@@ -6,7 +6,7 @@ use super::*;
 use crate::{Comparison, Condition, Deadline, Meta, digest};
 
 const NOW: u64 = 1_000;
-const AT: At = At { now_ms: NOW, version: 77, value_bytes_max: 100 };
+const AT: At = At { now_ms: NOW, version: 77, value_bytes_max: 100, correction: crate::Correction::NONE };
 
 fn entry(value: &'static str, expiry_ms: u64) -> Entry {
     Entry { value: Bytes::from_static(value.as_bytes()), user_flags: 7, expiry_ms, version: 42 }

@@ -11,7 +11,7 @@ use caskade_commands::testing::Store;
 use caskade_engine::spaces::{Space, TreeId, space_of, tree_of};
 use caskade_node::kv::collection::Kind;
 use caskade_node::kv::{
-    Action, Answer, Entry, Failure, NewEntry, Operation, Outcome, PageRequest, Step, Transaction,
+    Action, Answer, Correction, Entry, Failure, NewEntry, Operation, Outcome, PageRequest, Step, Transaction,
 };
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -70,6 +70,8 @@ pub(super) struct Client {
     tags: [String; KEYS],
     /// Cluster time at the begin of virtual time, in milliseconds.
     origin_ms: u64,
+    /// The distance of that time from cluster time, which a call is given.
+    correction: Correction,
     /// Whether the faults may lose acknowledged writes.
     pub(super) may_lose: bool,
     pub(super) groups: Mutex<Vec<Arc<Group>>>,
@@ -88,9 +90,22 @@ impl Client {
         may_lose: bool,
     ) -> Arc<Self> {
         let (at_us, cluster_ms) = world.lock().moments.last().copied().unwrap_or_default();
-        let origin_ms = cluster_ms - at_us / 1000;
+        let correction = Correction(world.lock().log.state().correction_ms());
+        let origin_ms = correction.to_unix_ms(cluster_ms) - at_us / 1000;
         let (world, (groups, ids, places, is_stopped)) = (world.clone(), Default::default());
-        Arc::new(Self { world, kind, is_string, tags, origin_ms, may_lose, groups, ids, places, is_stopped })
+        Arc::new(Self {
+            world,
+            kind,
+            is_string,
+            tags,
+            origin_ms,
+            correction,
+            may_lose,
+            groups,
+            ids,
+            places,
+            is_stopped,
+        })
     }
 
     /// Returns the command that reads all of a key.
@@ -215,7 +230,8 @@ impl Client {
         if let [Command::Load(key, elements)] = commands {
             return self.load(group, *key, elements, route).await;
         }
-        let steps = commands.iter().map(|command| command.step(self.kind, &group.keys, route.now_ms));
+        let now_ms = route.now_ms.map(|unix_ms| self.correction.to_cluster_ms(unix_ms));
+        let steps = commands.iter().map(|command| command.step(self.kind, &group.keys, now_ms));
         let steps: Vec<Step> = steps.collect::<Option<_>>().ok_or_else(impossible)?;
         let operation = match &steps[..] {
             [step @ Step::One(operation)] if !step.is_call() => operation.clone(),

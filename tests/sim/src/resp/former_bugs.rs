@@ -4,6 +4,7 @@
 //! fault at the state that it needs, so any seed plays it. Each bug can be planted again, and its scene must
 //! then fail: that shows that the scene still reaches the mended code.
 
+mod clocks;
 pub(super) mod cluster;
 mod crowds;
 mod feed;
@@ -106,6 +107,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     FrontEndBug::EqualTextIsWritten => shared_state::former_library_is_loaded_at_a_node_that_lags,
     MemberBug::FreshCopyTakesPlace => restores::copy_of_a_stopped_node_starts_elsewhere,
     ClusterBug::OlderCopyServes => restores::last_copy_goes_back_while_a_node_is_down,
+    ClusterBug::ClocksStayUncorrected => clocks::wall_clocks_are_set_one_after_the_other,
     TransferBug::FinishPastHeldWriters => standby::move_holds_the_writers_during_finish,
     TransferBug::PushesIdleTombstones => standby::database_moves_and_returns_between_two_pulls,
     TransferBug::NewPasswordAtRetry => standby::answer_to_the_creation_of_the_user_is_lost,

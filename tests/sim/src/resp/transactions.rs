@@ -107,7 +107,7 @@ impl Client {
 /// The clients, and their groups of keys.
 pub(super) struct Transactions {
     site: Arc<Site>,
-    /// Cluster time at the begin of virtual time, in milliseconds.
+    /// The time that clients see at the begin of virtual time, in milliseconds.
     origin_ms: u64,
     groups: Mutex<Vec<Arc<Group>>>,
 }
@@ -115,15 +115,16 @@ pub(super) struct Transactions {
 impl Transactions {
     pub(super) fn new(site: &Arc<Site>) -> Arc<Self> {
         let (at_us, cluster_ms) = site.world.lock().moments.last().copied().unwrap_or_default();
-        Arc::new(Self { site: site.clone(), origin_ms: cluster_ms - at_us / 1000, groups: Mutex::default() })
+        let unix_ms = cluster_ms.saturating_add_signed(site.world.lock().log.state().correction_ms());
+        Arc::new(Self { site: site.clone(), origin_ms: unix_ms - at_us / 1000, groups: Mutex::default() })
     }
 
-    fn cluster_ms(&self, at_us: u64) -> i64 {
+    fn unix_ms(&self, at_us: u64) -> i64 {
         (self.origin_ms + at_us / 1000) as i64
     }
 
     fn draw<'a>(&'a self, rng: &'a mut StdRng, group: &'a Group) -> Draw<'a> {
-        Draw { site: &self.site, rng, keys: &group.keys, now_ms: self.cluster_ms(virtual_us()) }
+        Draw { site: &self.site, rng, keys: &group.keys, now_ms: self.unix_ms(virtual_us()) }
     }
 
     /// Returns the group that the clients use now.
@@ -217,8 +218,8 @@ impl Transactions {
             // Cluster time also drifts from true time.
             let margin_ms = (2 * WRONG_MS + virtual_us() / 100_000) as i64;
             let latest_ms =
-                if reply.is_some() { self.cluster_ms(virtual_us()) + margin_ms } else { i64::MAX / 2 };
-            let setting = Setting { now: (self.cluster_ms(called_us) - margin_ms, latest_ms), ..setting };
+                if reply.is_some() { self.unix_ms(virtual_us()) + margin_ms } else { i64::MAX / 2 };
+            let setting = Setting { now: (self.unix_ms(called_us) - margin_ms, latest_ms), ..setting };
             let event = Event { request, reply, setting, called, answered: self.site.next_number() };
             let events = key_by_key(&self.site, &event, called_us).unwrap_or_else(|| vec![event]);
             group.events.lock().extend(events.into_iter().filter(counts));

@@ -50,6 +50,7 @@ fn stored(disk: &FaultyFileSystem) -> Keys {
         databases: Databases::default(),
         only: None,
         time_ms: 0,
+        correction: Correction::NONE,
         is_damaged: false,
         is_rescue: true,
     }

@@ -25,6 +25,21 @@ impl Differences<'_> {
                 format!("the cluster uses version {new} of the peer protocol from now on (before: {old})");
             self.report(Severity::Info, Kind::Member, None, message);
         }
+        self.correction();
+    }
+
+    /// Reports a step of the time that clients see.
+    fn correction(&mut self) {
+        let step_ms = self.new.correction_ms().saturating_sub(self.old.correction_ms());
+        if step_ms != 0 {
+            let message = format!(
+                "the cluster has set its time {} by {}, to follow the wall clocks of most nodes; each key keeps \
+                 its remaining TTL",
+                if step_ms < 0 { "back" } else { "forward" },
+                crate::api::seconds(step_ms.unsigned_abs() / 1000)
+            );
+            self.report(Severity::Warning, Kind::Clock, None, message);
+        }
     }
 
     /// Reports nodes that begin to leave, stay after an aborted plan, or wait for a rebalance.

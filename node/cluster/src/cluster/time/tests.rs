@@ -111,7 +111,7 @@ fn coordinator_that_is_ahead_grants_its_best_estimate() {
     clock.sample(100_000, 100_000, best_us);
     assert_eq!(clock.now_us(100_000), best_us + 400_000, "its own time does not go back");
     assert_eq!(clock.report(100_000, 0).time_us, best_us);
-    let granted = TimeKeeper::new(100_000).grant(&mut clock, &[node(1), node(2), node(3)], 2_000, 101_000);
+    let granted = TimeKeeper::new(100_000).grant(&mut clock, &[node(1), node(2), node(3)], 2_000, 0, 101_000);
     assert_eq!(granted, Some(best_us + SECOND_US));
 }
 
@@ -155,7 +155,7 @@ fn coordinator_that_is_sure_continues_at_once_with_its_estimate() {
     let mut clock = synchronized_clock();
     let mut keeper = TimeKeeper::new(101_000);
     let expected = clock.now_us(101_000);
-    let granted = keeper.grant(&mut clock, &[node(1), node(2), node(3)], 2_000, 101_000);
+    let granted = keeper.grant(&mut clock, &[node(1), node(2), node(3)], 2_000, 0, 101_000);
     assert_eq!(granted, Some(expected), "no voter has reported yet");
 }
 
@@ -166,9 +166,9 @@ fn coordinator_that_only_guesses_reads_a_majority_and_adopts_a_remembered_time()
     let voters = [node(1), node(2), node(3)];
     assert!(keeper.needs_readings(&clock, 100_000));
     keeper.note_read(node(1), clock.report(100_000, 0), 100_000, 100_000);
-    assert_eq!(keeper.grant(&mut clock, &voters, 2_000, 100_010), None);
+    assert_eq!(keeper.grant(&mut clock, &voters, 2_000, 0, 100_010), None);
     keeper.note_read(node(2), remembered(TIME_US, 70_000), 100_000, 100_020);
-    let granted = keeper.grant(&mut clock, &voters, 2_000, 100_030);
+    let granted = keeper.grant(&mut clock, &voters, 2_000, 0, 100_030);
     assert_eq!(granted, Some(TIME_US + 20_000), "half of the round trip, and the time since");
     assert_eq!(clock.error_us(100_030), Some(0), "from now on its estimate is cluster time");
     assert!(!keeper.needs_readings(&clock, 100_030));
@@ -182,7 +182,7 @@ fn coordinator_guesses_only_after_it_has_read_every_member_that_is_up() {
         [node(1), node(2)].into_iter().for_each(|node| keeper.await_reading(node));
         keeper.note_read(node(1), clock.report(100_000, 0), 100_000, 100_000);
         other.into_iter().for_each(|read| keeper.note_read(node(2), read, 100_000, 100_000));
-        keeper.grant(&mut clock, &[node(1)], 2_000, now_ms)
+        keeper.grant(&mut clock, &[node(1)], 2_000, 0, now_ms)
     };
     assert_eq!(decided(None, 100_000), None, "the only voter has just joined, and another member is up");
     assert_eq!(decided(Some(remembered(TIME_US, 0)), 100_000), Some(TIME_US));
@@ -202,7 +202,7 @@ fn slow_answer_does_not_decide_before_a_lease_has_passed_and_a_quicker_one_repla
             keeper.note_read(node(2), remembered(TIME_US + 701_000, 0), 100_700, 100_702);
             keeper.note_read(node(2), remembered(TIME_US + 710_000, 0), 100_700, 101_300);
         }
-        keeper.grant(&mut clock, &voters, 2_000, now_ms)
+        keeper.grant(&mut clock, &voters, 2_000, 0, now_ms)
     };
     assert_eq!(decided(false, 101_400), None);
     assert_eq!(decided(false, 102_000), Some(TIME_US + 1_710_000), "wrong by 290 ms, of 300 possible");
@@ -218,7 +218,7 @@ fn where_nobody_remembers_the_median_wall_clock_counts_but_not_behind_what_was_r
         for (number, time_us) in (1..).zip(times) {
             keeper.note_read(node(number), guess(time_us, floor_us), 100_000, 100_000);
         }
-        keeper.grant(&mut clock, &voters, 2_000, 100_000)
+        keeper.grant(&mut clock, &voters, 2_000, 0, 100_000)
     };
     let years_us = 2 * YEAR_MS * 1000;
     assert_eq!(decided([TIME_US + years_us, TIME_US, TIME_US - 9], 0), Some(TIME_US));
@@ -232,7 +232,7 @@ fn wall_clock_of_a_node_without_a_record_counts_only_where_nobody_has_one() {
         let (mut clock, mut keeper) = (new_clock(TIME_US / 1000), TimeKeeper::new(100_000));
         keeper.note_read(node(1), guess(TIME_US - SECOND_US, 0), 100_000, 100_000);
         keeper.note_read(node(2), guess(TIME_US, floor_us), 100_000, 100_000);
-        keeper.grant(&mut clock, &[node(1), node(2), node(3)], 2_000, 100_000)
+        keeper.grant(&mut clock, &[node(1), node(2), node(3)], 2_000, 0, 100_000)
     };
     assert_eq!(decided(TIME_US - 10 * SECOND_US), Some(TIME_US));
     assert_eq!(decided(0), Some(TIME_US - SECOND_US));
@@ -255,7 +255,7 @@ fn guess_of_a_node_whose_wall_clock_was_set_back_counts_only_where_no_other_has_
         let (mut clock, mut keeper) = (new_clock(TIME_US / 1000), TimeKeeper::new(100_000));
         keeper.note_read(node(1), back, 100_000, 100_000);
         keeper.note_read(node(2), other, 100_000, 100_000);
-        keeper.grant(&mut clock, &[node(1), node(2), node(3)], 2_000, 100_000)
+        keeper.grant(&mut clock, &[node(1), node(2), node(3)], 2_000, 0, 100_000)
     };
     assert_eq!(decided(guess(TIME_US, TIME_US - 10 * SECOND_US)), Some(TIME_US));
     assert_eq!(decided(guess(TIME_US, 0)), Some(TIME_US - 5 * SECOND_US), "a clock without a record");
@@ -285,23 +285,43 @@ fn coordinator_waits_no_longer_than_a_lease_for_silent_voters() {
     let mut clock = new_clock(TIME_US / 1000);
     let mut keeper = TimeKeeper::new(100_000);
     let voters = [node(1), node(2), node(3)];
-    assert_eq!(keeper.grant(&mut clock, &voters, 2_000, 101_999), None);
-    assert_eq!(keeper.grant(&mut clock, &voters, 2_000, 102_000), Some(TIME_US + 2 * SECOND_US));
+    assert_eq!(keeper.grant(&mut clock, &voters, 2_000, 0, 101_999), None);
+    assert_eq!(keeper.grant(&mut clock, &voters, 2_000, 0, 102_000), Some(TIME_US + 2 * SECOND_US));
 }
 
 #[test]
 fn coordinator_that_had_to_guess_learns_from_a_node_that_remembers_and_is_ahead() {
     let mut clock = new_clock(TIME_US / 1000);
     let mut keeper = TimeKeeper::new(100_000);
-    assert_eq!(keeper.grant(&mut clock, &[node(1)], 0, 100_000), Some(TIME_US));
+    assert_eq!(keeper.grant(&mut clock, &[node(1)], 0, 0, 100_000), Some(TIME_US));
     keeper.note(node(2), remembered(TIME_US + 30 * SECOND_US, 9), 100_000);
-    assert_eq!(keeper.grant(&mut clock, &[node(1)], 0, 100_000), Some(TIME_US + 30 * SECOND_US));
+    assert_eq!(keeper.grant(&mut clock, &[node(1)], 0, 0, 100_000), Some(TIME_US + 30 * SECOND_US));
     keeper.note(node(3), remembered(TIME_US, 1), 100_000);
-    assert_eq!(keeper.grant(&mut clock, &[node(1)], 0, 100_000), Some(TIME_US + 30 * SECOND_US));
+    assert_eq!(keeper.grant(&mut clock, &[node(1)], 0, 0, 100_000), Some(TIME_US + 30 * SECOND_US));
 }
 
 #[test]
 fn wall_clock_is_reported_wrong_from_half_a_second_on_and_right_again_well_below() {
     assert!(!is_wrong(-500, false) && is_wrong(501, false) && is_wrong(-501, false));
     assert!(is_wrong(450, true) && !is_wrong(400, true));
+}
+
+#[test]
+fn clocks_that_agree_with_the_corrected_time_do_not_steer() {
+    let mut clock = ClusterClock::restore(None, 1, 0, 5_000_000);
+    clock.lead(0, 0);
+    let mut keeper = TimeKeeper::new(0);
+    keeper.note(node(1), clock.report(0, 12_200_000), 0);
+    keeper.grant(&mut clock, &[node(1)], 2_000, 7_200_000, 0);
+    assert_eq!(clock.now_ms(1_000_000), 6_000_000);
+}
+
+#[test]
+fn correction_counts_only_after_the_clocks_have_asked_for_it_without_a_break() {
+    let mut keeper = TimeKeeper::new(0);
+    let asked = [(0, Some(9_000)), (2_900, None), (3_000, Some(9_000)), (5_000, Some(-9_000))];
+    for (now_ms, due_ms) in asked.into_iter().chain([(7_900, Some(-9_000))]) {
+        assert_eq!(keeper.held_correction_ms(due_ms, now_ms), None, "at {now_ms}");
+    }
+    assert_eq!(keeper.held_correction_ms(Some(-10_000), 8_000), Some(-10_000));
 }

@@ -140,6 +140,7 @@ impl Roles {
             state: state.clone(),
             absences,
             feed_gaps: state.feed_gaps(),
+            correction: crate::kv::Correction(state.correction_ms()),
             takes_part,
             primaries,
         });

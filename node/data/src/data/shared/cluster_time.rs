@@ -10,7 +10,7 @@ use super::Shared;
 use crate::cluster::time::{ClusterClock, TimeRecord, TimeReport};
 use crate::data::numbers::read_metadata;
 use crate::host::{Host, blocking};
-use crate::kv::Failure;
+use crate::kv::{Correction, Failure};
 use crate::partition::DataBug;
 
 /// Name of the engine's metadata entry with the record.
@@ -122,6 +122,11 @@ impl ClusterTime {
 }
 
 impl Shared {
+    /// Returns the distance of Unix time from cluster time.
+    pub(crate) fn correction(&self) -> Correction {
+        self.view.load().correction
+    }
+
     /// Returns whether this node only guesses cluster time, as from a reboot until its first lease.
     pub(crate) fn guesses_time(&self) -> bool {
         !self.lease.is_held() && self.time.clock.lock().is_guess() && !DataBug::DatesByGuess.is_planted()

@@ -10,6 +10,7 @@ use crate::cluster::absence::Absences;
 use crate::cluster::reassembly::FeedGaps;
 use crate::cluster::state::ClusterState;
 use crate::id::{Epoch, Incarnation, NodeId, Partition};
+use crate::kv::Correction;
 use crate::partition::{fingerprint_of_losses, version};
 
 /// A committed state, with the parts that every request needs.
@@ -20,6 +21,8 @@ pub(crate) struct View {
     pub(crate) absences: Absences,
     /// Its gaps in the feed, decoded.
     pub(crate) feed_gaps: FeedGaps,
+    /// Its correction of cluster time, decoded.
+    pub(crate) correction: Correction,
     /// Incarnation under which this node holds its roles; `None`: it holds no role.
     pub(crate) takes_part: Option<Incarnation>,
     /// The live primary of each partition, unless that awaits the merge of other copies.
@@ -46,6 +49,7 @@ impl Default for Committed {
             state: Arc::default(),
             absences: Absences::default(),
             feed_gaps: FeedGaps::new(),
+            correction: Correction::NONE,
             takes_part: None,
             primaries,
         };

@@ -122,6 +122,7 @@ impl Node {
     /// Creates a node on which the list `A` has this many elements.
     fn with_list(elements: i64) -> Self {
         let now = Conditions {
+            correction: crate::kv::Correction::NONE,
             leased: true,
             now_ms: 0,
             cluster_ms: 1,

@@ -110,6 +110,7 @@ impl Runner for Trace {
             name => {
                 let reply = positional(&mut args, "the waiter")?;
                 let now = Conditions {
+                    correction: crate::kv::Correction::NONE,
                     leased: args.take_key("lease") != Some("none"),
                     now_ms: number_or(&mut args, "at", 0)?,
                     cluster_ms: number_or(&mut args, "now", 0)?,

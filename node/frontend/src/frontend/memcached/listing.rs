@@ -37,7 +37,8 @@ pub(super) async fn page(
             && !is_head(meta.user_flags)
         {
             let version = meta.version + numbering.databases.version_offset(0);
-            add_line(&mut lines, name_of(key), &Meta { version, ..meta });
+            let expiry_ms = keyspace.correction().to_unix_ms(meta.expiry_ms);
+            add_line(&mut lines, name_of(key), &Meta { version, expiry_ms, ..meta });
         }
     }
     let next = if page.next == 0 { mark.after_end(keyspace, 0, mark.place(cursor)) } else { page.next };

@@ -164,7 +164,8 @@ impl ClientProtocol for Memcached {
         if self.fetch.is_none() && self.next.is_none() {
             self.parser.trust(self.gate.is_admitted());
             self.parser.keeps_text = self.server.monitors.as_deref().is_some_and(Monitors::is_recording);
-            self.next = self.parser.next(input, self.server.keyspace.cluster_ms());
+            let keyspace = &self.server.keyspace;
+            self.next = self.parser.next(input, keyspace.correction().to_unix_ms(keyspace.cluster_ms()));
             self.is_unchecked = self.next.is_some();
             self.unreserved = self.next_weight();
         }

@@ -20,7 +20,7 @@ const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
 pub(super) struct Asked<'a> {
     pub(super) line: &'a Bytes,
     pub(super) words: &'a [&'a [u8]],
-    /// Cluster time, from which the delay of `flush_all` counts.
+    /// Unix time, from which the delay of `flush_all` counts.
     pub(super) now_ms: u64,
     pub(super) value_bytes_max: usize,
 }
@@ -56,7 +56,7 @@ impl Asked<'_> {
     }
 }
 
-/// Parses a line. `now_ms` is cluster time.
+/// Parses a line. `now_ms` is Unix time.
 pub(super) fn read(line: &Bytes, now_ms: u64, value_bytes_max: usize) -> Line {
     let words = words(line);
     let asked = Asked { line, words: &words, now_ms, value_bytes_max };

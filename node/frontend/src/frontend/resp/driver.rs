@@ -10,7 +10,7 @@ use crate::data::{Driver, Sequencer, Store};
 use crate::exchange::Ticket;
 use crate::frontend::keyspace::{Keyspace, Pages};
 use crate::host::Host;
-use crate::kv::{Failure, Operation};
+use crate::kv::{Correction, Failure, Operation};
 
 /// Returns the driver of a node, or one without locks for any other implementation of [`Keyspace`].
 pub(super) fn driver_of(keyspace: &Arc<dyn Keyspace>, value_bytes_max: usize) -> Driver {
@@ -38,6 +38,10 @@ impl Store for AsStore {
 
     fn cluster_ms(&self) -> u64 {
         self.0.cluster_ms()
+    }
+
+    fn correction(&self) -> Correction {
+        self.0.correction()
     }
 
     fn page_at_hand(&self, page: &Bytes) -> Option<Option<Bytes>> {

@@ -11,6 +11,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use caskade_commands::content::shifted_value;
 
 use super::encoder::{Encoder, Protocol};
 use super::lcs::Lcs;
@@ -22,7 +23,8 @@ use crate::frontend::pipeline::LARGE_BYTES;
 use crate::frontend::stats::Tally;
 use crate::kv::collection::{Head, Kind};
 use crate::kv::{
-    ActionError, Answer, Entry, Failure, Meta, Outcome, Reply, Stop, digest, is_head, parse_integer,
+    ActionError, Answer, Correction, Entry, Failure, Meta, Outcome, Reply, Stop, digest, is_head,
+    parse_integer,
 };
 
 /// Longest value that Redis keeps within its object.
@@ -138,9 +140,9 @@ pub(super) enum Shape {
     /// Time to live in milliseconds (PTTL); -1 without expiry, -2 without key.
     MillisLeft,
     /// Expiry in seconds since 1970 (EXPIRETIME); -1 without expiry, -2 without key.
-    ExpirySeconds,
+    ExpirySeconds(Correction),
     /// Expiry in milliseconds since 1970 (PEXPIRETIME); -1 without expiry, -2 without key.
-    ExpiryMillis,
+    ExpiryMillis(Correction),
     /// The name of the type, or `none` (TYPE).
     Type,
     /// Bytes of the value (STRLEN).
@@ -176,7 +178,7 @@ pub(super) enum Shape {
     /// The value and its version plus this offset, or null (CASK.GETV).
     Versioned(u64),
     /// Value, version, expiry and flags, or null (CASK.RECORD).
-    Record,
+    Record(Correction),
     /// The written version plus this offset, or null (CASK.CAS).
     NewVersion(u64),
     /// An empty list, or an error if the key exists: SORT while no key can hold a collection.
@@ -199,8 +201,8 @@ impl Shape {
             Self::Value
                 | Self::SecondsLeft
                 | Self::MillisLeft
-                | Self::ExpirySeconds
-                | Self::ExpiryMillis
+                | Self::ExpirySeconds(_)
+                | Self::ExpiryMillis(_)
                 | Self::Type
                 | Self::Length
                 | Self::Part
@@ -305,7 +307,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
             count_read(false, tally);
             to.null()
         }
-        (Shape::Record, Outcome::Entry(found)) => encode_record(found.as_ref(), to),
+        (Shape::Record(correction), Outcome::Entry(found)) => encode_record(found.as_ref(), correction, to),
         (shape, Outcome::Entry(Some(entry))) => {
             count_read(true, tally);
             encode_entry(&entry, shape, to);
@@ -460,11 +462,12 @@ fn shown(version: u64, offset: u64) -> i64 {
     if version == 0 { 0 } else { version.wrapping_add(offset).cast_signed() }
 }
 
-fn encode_record(found: Option<&Entry>, to: &mut Encoder<'_>) {
+fn encode_record(found: Option<&Entry>, correction: Correction, to: &mut Encoder<'_>) {
     let Some(entry) = found else { return to.null() };
     to.array(4);
-    to.bulk(&entry.value);
-    [entry.version, entry.expiry_ms, entry.user_flags].iter().for_each(|it| to.integer(it.cast_signed()));
+    to.bulk(&shifted_value(&entry.value, entry.user_flags, correction));
+    let expiry_ms = correction.to_unix_ms(entry.expiry_ms);
+    [entry.version, expiry_ms, entry.user_flags].iter().for_each(|it| to.integer(it.cast_signed()));
 }
 
 /// Returns the name of Redis's encoding for a small collection, or for a large one if it has pages.
@@ -487,9 +490,9 @@ fn expiry_of(shape: Shape, expiry_ms: u64, now_ms: u64) -> i64 {
     // Redis rounds both the time to live and the expiry to the nearest second.
     let number = match shape {
         Shape::SecondsLeft => left_ms.saturating_add(500) / 1000,
-        Shape::MillisLeft => left_ms,
-        Shape::ExpirySeconds => expiry_ms.saturating_add(500) / 1000,
-        _ => expiry_ms,
+        Shape::ExpirySeconds(correction) => correction.to_unix_ms(expiry_ms).saturating_add(500) / 1000,
+        Shape::ExpiryMillis(correction) => correction.to_unix_ms(expiry_ms),
+        _ => left_ms,
     };
     i64::try_from(number).unwrap_or(i64::MAX)
 }

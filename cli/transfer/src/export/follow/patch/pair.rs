@@ -18,8 +18,6 @@ use crate::clock::now_ms;
 use crate::collections::{self, tree_id};
 use crate::export::commands::on;
 
-/// The tree of a hash whose keys begin with the deadlines of its fields.
-const BY_DEADLINE: usize = 2;
 /// Time from now within which a field may have expired when the server counts it, in milliseconds.
 const SOON_MS: u64 = 5000;
 
@@ -71,7 +69,7 @@ impl<'a> Value<'a> {
             Some(Kind::Hash) => {
                 // Each side removes expired fields at its own time.
                 let stored = self.content.trees[0].len();
-                let due = self.content.trees[BY_DEADLINE].rank(&(now_ms() + SOON_MS).to_be_bytes())?;
+                let due = content::fields_due_before(&self.content, now_ms() + SOON_MS)?;
                 Ok((on(&["HLEN"], key), Expected::Number(stored.saturating_sub(due)..=stored)))
             }
         }

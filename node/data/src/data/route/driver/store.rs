@@ -11,7 +11,7 @@ use crate::data::route::commit::committer::Committer;
 use crate::data::route::commit::counts::TransactionCounts;
 use crate::exchange::Ticket;
 use crate::host::Heavy;
-use crate::kv::{ActionError, Failure, Functions, Operation, Outcome, PageRequest};
+use crate::kv::{ActionError, Correction, Failure, Functions, Operation, Outcome, PageRequest};
 use crate::pool::Pool;
 
 /// Keys and values of pages; `None`: the page is absent.
@@ -23,6 +23,11 @@ pub trait Store: Send + Sync {
     fn submit(&self, operation: Operation) -> Ticket;
     /// Returns cluster time, in milliseconds since 1970.
     fn cluster_ms(&self) -> u64;
+    /// Returns the distance of Unix time from it.
+    #[doc(hidden)]
+    fn correction(&self) -> Correction {
+        Correction::NONE
+    }
     /// Sends a message, and returns the number of its receivers.
     fn publish(&self, message: Message) -> BoxFuture<'_, u64>;
     /// Returns the newest state of a page, if this node has it at hand.
@@ -47,6 +52,10 @@ impl Store for Node {
 
     fn cluster_ms(&self) -> u64 {
         self.0.shared.time.now_ms()
+    }
+
+    fn correction(&self) -> Correction {
+        self.0.shared.correction()
     }
 
     fn page_at_hand(&self, page: &Bytes) -> Option<Option<Bytes>> {
@@ -82,7 +91,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Returns the reply of TIME, in microseconds since 1970.
+    /// Returns the cluster time for a reply of TIME, in microseconds since 1970.
     #[doc(hidden)]
     pub fn show_time_us(&self) -> u64 {
         self.site.committer().map_or_else(|| self.store.cluster_ms() * 1000, |it| it.shared.time.show_us())

@@ -46,7 +46,7 @@ impl Store for SlowDisk {
             )));
         }
         let Action::Transaction(transaction) = &operation.action else { panic!("{operation:?}") };
-        let at = At { now_ms: 0, version: 2, value_bytes_max: 0 };
+        let at = At { now_ms: 0, version: 2, value_bytes_max: 0, correction: crate::kv::Correction::NONE };
         let concluded = conclude_with(functions, transaction, &at, |key| Ok(self.0.get(key).cloned()));
         Ticket::Ready(concluded.map(|concluded| concluded.outcome))
     }

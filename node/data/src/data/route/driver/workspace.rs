@@ -452,6 +452,11 @@ fn new_draft(driver: &Driver, origin: u128, now_ms: u64) -> Draft {
     Draft::new(
         origin,
         driver.functions,
-        At { now_ms, version: UNNUMBERED, value_bytes_max: driver.value_bytes_max },
+        At {
+            now_ms,
+            version: UNNUMBERED,
+            value_bytes_max: driver.value_bytes_max,
+            correction: driver.store.correction(),
+        },
     )
 }

@@ -251,8 +251,11 @@ impl Router {
             _ => {
                 let (now_ms, value_bytes_max) =
                     (self.shared.time.now_ms(), self.shared.limits.value_bytes_max);
-                let mut draft =
-                    Draft::new(0, self.shared.functions(), At { now_ms, version: 0, value_bytes_max });
+                let mut draft = Draft::new(
+                    0,
+                    self.shared.functions(),
+                    At { now_ms, version: 0, value_bytes_max, correction: self.shared.correction() },
+                );
                 draft.expected = Some(expected.clone());
                 let transaction = as_transaction(operation.clone());
                 if self.shared.state().uses_protocol_3() {

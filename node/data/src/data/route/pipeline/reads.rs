@@ -66,7 +66,12 @@ fn outcome_of(action: &Action, entry: Option<Entry>, now_ms: u64) -> Result<Outc
     }
     // Only its primary expires a key (rule R13).
     let last_ms = entry.as_ref().and_then(|entry| entry.expiry_ms.checked_sub(1)).unwrap_or(now_ms);
-    let at = At { now_ms: now_ms.min(last_ms), version: 0, value_bytes_max: 0 };
+    let at = At {
+        now_ms: now_ms.min(last_ms),
+        version: 0,
+        value_bytes_max: 0,
+        correction: crate::kv::Correction::NONE,
+    };
     evaluate(action, entry.as_ref(), &at).map(|(_, outcome)| outcome)
 }
 

@@ -86,7 +86,12 @@ impl Reader {
         budget: u64,
         read: Read<'_>,
     ) -> Option<Result<Outcome, Failure>> {
-        let at = At { now_ms: self.shared.time.now_ms(), version: 0, value_bytes_max: 0 };
+        let at = At {
+            now_ms: self.shared.time.now_ms(),
+            version: 0,
+            value_bytes_max: 0,
+            correction: self.shared.correction(),
+        };
         let (transaction, mut draft) =
             (as_transaction(operation.clone()), Draft::new(0, self.shared.functions(), at));
         draft.set_budget(budget);

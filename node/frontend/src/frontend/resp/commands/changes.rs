@@ -4,7 +4,8 @@
 //! The reply has the version up to which these are all new records, the digest of the partition at that
 //! version (null: there are newer records), the horizon (see [`crate::api::feed`]), and the records in the
 //! order of their versions: key, value (null: the key was removed), version, expiry in milliseconds since
-//! 1970 (0: none), flags. A reader repeats the command with the returned version.
+//! 1970 (0: none), flags. A reader repeats the command with the returned version. Expiries, also those of a
+//! hash's fields, are in Unix time.
 //!
 //! To a client that has sent READONLY and does not block, a node replies from its own copy, if that is
 //! in-sync. The digest is then that of the copy.
@@ -26,6 +27,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
+use caskade_commands::content::in_unix_time;
 use caskade_engine::cold::Portion;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::tree_of;
@@ -38,6 +40,7 @@ use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::id::Partition;
+use crate::kv::Correction;
 use crate::kv::collection::{add_content, needs_types};
 
 /// Longest wait for a change, in milliseconds. BLOCK 0 waits this long, too.
@@ -110,7 +113,9 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         if !knows_types && found.records.iter().any(needs_types) {
             return Err(NEEDS_TYPES.into());
         }
-        Ok::<_, Refusal>((found, keyspace.cluster_ms()))
+        let correction = keyspace.correction();
+        to_unix_time(&mut found.records, correction);
+        Ok::<_, Refusal>((found, correction.to_unix_ms(keyspace.cluster_ms())))
     };
     if wants_sums {
         let found = async move { found.await.map(|(found, now_ms)| (sum(&found, now_ms), found)) };
@@ -183,6 +188,13 @@ fn write(found: NewRecords, to: &mut Encoder<'_>) {
     write_begin(&found, to);
     to.array(found.records.len());
     found.records.iter().for_each(|record| write_record(record, to));
+}
+
+/// Gives records the times that programs outside the cluster know.
+pub(super) fn to_unix_time<'r>(records: impl IntoIterator<Item = &'r mut Record>, correction: Correction) {
+    if correction != Correction::NONE {
+        records.into_iter().for_each(|record| *record = in_unix_time(record, correction));
+    }
 }
 
 /// Writes a record: key, value, version, expiry, flags.

@@ -135,7 +135,8 @@ impl Context<'_> {
             return Reply::One(self.submit_step(call.into()), shape);
         }
         // Without keys it has no primary. Mostly its arguments are wrong, and the function has the error.
-        let at = At { now_ms: self.server.keyspace.cluster_ms(), version: 0, value_bytes_max: 0 };
+        let (now_ms, correction) = (self.server.keyspace.cluster_ms(), self.server.keyspace.correction());
+        let at = At { now_ms, version: 0, value_bytes_max: 0, correction };
         let concluded =
             conclude_with(caskade_commands::function, &Transaction::of(call.into()), &at, |_| Ok(None));
         Reply::One(Ticket::Ready(concluded.map(|concluded| concluded.outcome)), shape)

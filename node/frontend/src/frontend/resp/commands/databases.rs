@@ -314,6 +314,8 @@ pub(super) fn databases(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         1 => {
             let mut databases = context.server.directory.present().databases.clone();
             databases.count = context.server.databases;
+            let correction = context.server.keyspace.correction();
+            databases.times_ms().for_each(|time_ms| *time_ms = correction.to_unix_ms(*time_ms));
             serde_json::to_string(&databases)
         }
         2 if is("limits") => serde_json::to_string(&limits(context.server.keyspace.as_ref())),

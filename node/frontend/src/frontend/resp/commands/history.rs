@@ -25,7 +25,7 @@ use caskade_engine::slots::is_reserved;
 use caskade_engine::spaces::TreeId;
 use caskade_engine::{HEAD, Record};
 
-use super::changes::{NEEDS_TYPES, check_strings_only, partition, write_record};
+use super::changes::{NEEDS_TYPES, check_strings_only, partition, to_unix_time, write_record};
 use super::context::{Context, Handled, later};
 use super::{databases, whole};
 use crate::data::LookBack;
@@ -46,9 +46,11 @@ pub(super) fn history(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     };
     match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
         (b"key", 3) => {
-            let key = stored_key(context, args.get(2))?;
+            let (key, correction) = (stored_key(context, args.get(2))?, context.server.keyspace.correction());
             let found = async move {
-                let found = look_back.versions(key).await.map_err(Refusal::from)?;
+                let mut found = look_back.versions(key).await.map_err(Refusal::from)?;
+                let times_ms = found.versions.iter_mut().map(|version| &mut version.written_ms);
+                times_ms.chain(&mut found.complete_since_ms).for_each(|ms| *ms = correction.to_unix_ms(*ms));
                 serde_json::to_string(&found).map_err(|error| format!("ERR {error}").into())
             };
             later(context, found, |json, to| to.bulk(json.as_bytes()))
@@ -79,11 +81,13 @@ fn is_head(record: &Record) -> bool {
 fn get(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> Handled {
     let [knows_types] = options(args, 4, ["types"])?;
     let (key, version, mut room) = (stored_key(context, args.get(2))?, number(args.get(3))?, context.room());
+    let correction = context.server.keyspace.correction();
     let found = async move {
         let mut found = Arc::clone(&look_back).record(key, version).await?;
         if let Some(record) = &mut found {
             whole::of_former(&look_back, record).await?;
         }
+        to_unix_time(&mut found, correction);
         if !knows_types && found.as_ref().is_some_and(|record| is_head(record) || is_reserved(&record.key)) {
             return Err(NEEDS_TYPES.into());
         }
@@ -102,9 +106,10 @@ fn changed(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> H
     if !knows_types {
         check_strings_only(context, partition)?;
     }
+    let correction = context.server.keyspace.correction();
     let question = ChangedKeys {
-        after_ms: number(args.get(3))?,
-        until_ms: number(args.get(4))?,
+        after_ms: correction.to_cluster_ms(number(args.get(3))?),
+        until_ms: correction.to_cluster_ms(number(args.get(4))?),
         prefix: Bytes::copy_from_slice(args.get(5)),
         from: number(args.get(6))?,
     };
@@ -120,7 +125,8 @@ fn changed(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> H
             key.key.len() + key.then.as_ref().map_or(0, |record| record.stored_bytes() as usize)
         };
         room.take(page.keys.iter().map(bytes).chain(later.iter().map(Bytes::len)).sum())?;
-        Ok((since_ms, page, names_later.then_some(later)))
+        to_unix_time(page.keys.iter_mut().filter_map(|key| key.then.as_mut()), correction);
+        Ok((since_ms.map(|ms| correction.to_unix_ms(ms)), page, names_later.then_some(later)))
     };
     later(context, found, write_changed)
 }

@@ -87,16 +87,17 @@ pub(super) fn purge(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     context.ok()
 }
 
-/// `TIME`: cluster time, as seconds since 1970 and microseconds within the second. Expiries that clients
+/// `TIME`: the cluster's Unix time, as seconds and microseconds within the second. Expiries that clients
 /// derive from it (EXPIREAT, PXAT) are compared with the same clock on every node. Each reply is later than
-/// the one before.
+/// the one before, unless most wall clocks were set back.
 pub(super) fn time(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     let now_us = match context.within {
         Some(Within::Script(workspace)) => workspace.lock().show_time_us(),
         _ => context.server.driver.show_time_us(),
     };
+    let unix_ms = context.server.keyspace.correction().to_unix_ms(now_us / 1000);
     context.to.array(2);
-    context.to.bulk((now_us / 1_000_000).to_string().as_bytes());
+    context.to.bulk((unix_ms / 1000).to_string().as_bytes());
     context.to.bulk((now_us % 1_000_000).to_string().as_bytes());
     Ok(Reply::Written)
 }

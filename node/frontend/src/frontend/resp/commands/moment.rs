@@ -1,7 +1,7 @@
 //! `CASK.MOMENT`: the state of the whole cluster at one moment. All commands about a moment go to the node
 //! that took it.
 //!
-//! - `CASK.MOMENT TAKE` returns the id of a new moment, its cluster time in milliseconds since 1970, the
+//! - `CASK.MOMENT TAKE` returns the id of a new moment, its time in milliseconds since 1970, the
 //!   digest of each partition, and the *completions*: records of committed transactions, which the digests do
 //!   not count and which replace those of their keys.
 //! - `CASK.MOMENT READ id partition version` returns the version after which the next page begins (null: this
@@ -10,7 +10,7 @@
 
 use caskade_engine::Record;
 
-use super::changes::{partition, write_record};
+use super::changes::{partition, to_unix_time, write_record};
 use super::context::{Context, Handled, later};
 use super::errors::integer;
 use crate::data::{Moment, MomentPage};
@@ -28,16 +28,24 @@ pub(super) fn moment(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let moments = context.server.keyspace.moments().filter(|moments| moments.are_offered());
     let moments = moments.cloned().ok_or_else(|| Refused::NO_MOMENTS.with(NOT_OFFERED))?;
     let (what, mut room) = (args.get(1).to_ascii_lowercase(), context.room());
+    let correction = context.server.keyspace.correction();
     match (&what[..], args.len()) {
         (b"take", 2) => {
             let id = context.server.random() >> 1;
-            later(context, async move { Ok(moments.take(id).await?) }, write_moment)
+            let moment = async move {
+                let mut moment = moments.take(id).await?;
+                moment.time_ms = correction.to_unix_ms(moment.time_ms);
+                to_unix_time(&mut moment.completions, correction);
+                Ok(moment)
+            };
+            later(context, moment, write_moment)
         }
         (b"read", 5) => {
             let (id, partition, after) =
                 (number(args.get(2))?, partition(args.get(3))?, number(args.get(4))?);
             let page = async move {
-                let page = moments.read(id, partition, after).await?;
+                let mut page = moments.read(id, partition, after).await?;
+                to_unix_time(&mut page.records, correction);
                 room.take(page.records.iter().map(|record| record.stored_bytes() as usize).sum())?;
                 Ok(page)
             };

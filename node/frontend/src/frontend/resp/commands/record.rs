@@ -18,5 +18,5 @@ pub(super) fn record(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     } else {
         Action::Read
     };
-    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Record))
+    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Record(context.server.keyspace.correction())))
 }

@@ -1,6 +1,7 @@
 //! Commands that move, copy and describe whole keys.
 
 use caskade_commands::arguments::Unit;
+use caskade_commands::content::in_cluster_time;
 use caskade_engine::USER_FLAGS_MAX;
 
 use super::context::{Context, Handled, Reply};
@@ -75,6 +76,7 @@ pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if args.len() % 4 != 2 {
         return Err(wrong_arity("cask.load"));
     }
+    let correction = context.server.keyspace.correction();
     let entry = |at: usize| {
         let number = |at| integer(args.get(at)).map(u64::try_from);
         let expiry_ms = number(at + 1)?.map_err(|_| "ERR an expiry must not be negative")?;
@@ -82,7 +84,7 @@ pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         let user_flags = number(at + 2)?.ok().filter(is_known).ok_or("ERR flags are a number of 38 bits")?;
         let entry = NewEntry { value: args.bytes(at + 3), user_flags, expiry_ms };
         super::stage::check_loaded(context, &entry)?;
-        Ok((args.bytes(at), entry))
+        Ok((args.bytes(at), in_cluster_time(&entry, correction)))
     };
     let entries = (2..args.len()).step_by(4).map(entry).collect::<Result<_, Refusal>>()?;
     Ok(Reply::One(context.submit_step(Step::Load { entries, replace }), Shape::Number))

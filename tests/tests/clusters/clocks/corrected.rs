@@ -1,0 +1,208 @@
+//! A node starts with a wall clock that is two hours off, and NTP then corrects it. Every absolute time that
+//! enters or leaves the node follows, and relative TTLs keep their length.
+
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use caskade_tests::{Builder, Client, Cluster, Faketime, binary, eventually, run_for, with_cluster};
+use redis::{Cmd, Value, cmd};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+
+use super::LIMIT;
+
+const TTL_MS: i64 = 1_800_000;
+/// Far above the duration of a test, and far below the error of the clock.
+const TOLERANCE_MS: i64 = 600_000;
+
+fn now_ms() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap().as_millis() as i64
+}
+
+fn command(line: &str) -> Cmd {
+    let mut command = Cmd::new();
+    command.arg(line.split(' ').collect::<Vec<_>>());
+    command
+}
+
+/// Returns the first number of a reply.
+fn number(reply: &Value) -> Option<i64> {
+    match reply {
+        Value::Array(items) => number(items.first()?),
+        Value::BulkString(text) => str::from_utf8(text).ok()?.split('-').next()?.parse().ok(),
+        Value::Int(number) => Some(*number),
+        _ => None,
+    }
+}
+
+fn check_near(what: &str, found_ms: i64, due_ms: i64) -> Result<()> {
+    ensure!((found_ms - due_ms).abs() < TOLERANCE_MS, "{what}: {found_ms} instead of {due_ms}");
+    Ok(())
+}
+
+async fn check(client: &mut Client, question: &str, unit_ms: i64, due_ms: i64) -> Result<()> {
+    let reply: Value = client.ask(&command(question)).await?;
+    check_near(question, number(&reply).with_context(|| format!("{question}: {reply:?}"))? * unit_ms, due_ms)
+}
+
+/// Checks the keys that [`with_corrected_clock`] has written.
+async fn check_first_keys(client: &mut Client) -> Result<()> {
+    for question in ["PTTL first", "HPTTL small FIELDS 1 f0", "HPTTL large FIELDS 1 f999", "PTTL large"] {
+        check(client, question, 1, TTL_MS).await?;
+    }
+    check(client, "HPEXPIRETIME large FIELDS 1 f5", 1, now_ms() + TTL_MS).await
+}
+
+fn with_corrected_clock(ahead_s: i64, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
+    let Some(faketime) = Faketime::find().unwrap() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let (file, next) = (folder.path().join("clock"), folder.path().join("next"));
+    std::fs::write(&file, format!("{ahead_s:+}s")).unwrap();
+    let mut builder = Builder::new(1).arg("--history-keep-s", "3600");
+    for (name, value) in faketime.variables_of_file(&file) {
+        builder = builder.node_variable(0, name, &value);
+    }
+    with_cluster(builder, LIMIT, async |cluster| {
+        let mut client = cluster.node(0)?.client().await?;
+        let fields = String::from_iter((0..1000).map(|number| format!(" f{number} value")));
+        for line in [
+            format!("SET first old PX {TTL_MS}"),
+            format!("HSETEX small PX {TTL_MS} FIELDS 1 f0 value"),
+            format!("HSETEX large PX {TTL_MS} FIELDS 1000{fields}"),
+            format!("PEXPIRE large {TTL_MS}"),
+        ] {
+            client.ask::<Value>(&command(&line)).await?;
+        }
+        check(&mut client, "TIME", 1000, now_ms() + ahead_s * 1000).await?;
+        std::fs::write(&next, "+0s")?;
+        std::fs::rename(&next, &file)?;
+        let follows = async || check(&mut client, "TIME", 1000, now_ms()).await;
+        eventually("TIME follows the wall clock", Duration::from_secs(30), follows).await?;
+        check_first_keys(&mut client).await?;
+        test(cluster).await
+    });
+}
+
+async fn check_commands(cluster: &mut Cluster) -> Result<()> {
+    let client = &mut cluster.node(0)?.client().await?;
+    let end_s = (now_ms() + TTL_MS) / 1000;
+    let end_ms = end_s * 1000;
+    for line in [
+        format!("SET k 1 EXAT {end_s}"),
+        format!("SET k 1 PXAT {end_ms}"),
+        format!("GETEX k PXAT {end_ms}"),
+        format!("EXPIREAT k {end_s}"),
+        format!("PEXPIREAT k {end_ms}"),
+        format!("MSETEX 1 k 1 PXAT {end_ms}"),
+        format!("INCREX k PXAT {end_ms}"),
+        format!("EVAL redis.call('PEXPIREAT',KEYS[1],{end_ms}) 1 k"),
+    ] {
+        client.ask::<Value>(&command("SET k 1")).await?;
+        client.ask::<Value>(&command(&line)).await?;
+        check(client, "PTTL k", 1, TTL_MS).await.context(line)?;
+        ensure!(client.ask::<i64>(&command("PEXPIRETIME k")).await? == end_ms);
+        ensure!(client.ask::<i64>(&command("EXPIRETIME k")).await? == end_s);
+    }
+    for line in [
+        format!("HEXPIREAT h {end_s} FIELDS 1 f"),
+        format!("HPEXPIREAT h {end_ms} FIELDS 1 f"),
+        format!("HGETEX h EXAT {end_s} FIELDS 1 f"),
+        format!("HSETEX h PXAT {end_ms} FIELDS 1 f 1"),
+    ] {
+        client.ask::<Value>(&command("HSET h f 1")).await?;
+        client.ask::<Value>(&command(&line)).await?;
+        check(client, "HPTTL h FIELDS 1 f", 1, TTL_MS).await.context(line)?;
+        ensure!(client.ask::<[i64; 1]>(&command("HEXPIRETIME h FIELDS 1 f")).await? == [end_s]);
+    }
+    for key in ["k", "h"] {
+        let dump: Vec<u8> = client.ask(cmd("DUMP").arg(key)).await?;
+        ensure!(key == "k" || dump[1..9] == end_ms.to_le_bytes(), "the payload has another deadline");
+        client
+            .ask::<()>(cmd("RESTORE").arg("copy").arg(end_ms).arg(dump).arg(&["REPLACE", "ABSTTL"]))
+            .await?;
+        check(client, "PTTL copy", 1, TTL_MS).await?;
+    }
+    check(client, "HPTTL copy FIELDS 1 f", 1, TTL_MS).await?;
+
+    check(client, "XADD s * f 1", 1, now_ms()).await?;
+    client.ask::<Value>(&command("XGROUP CREATE s g 0")).await?;
+    let entries: Value = client.ask(&command("XREADGROUP GROUP g c STREAMS s >")).await?;
+    let (_, id, ..): (u64, String, String, Value) = client.ask(&command("XPENDING s g")).await?;
+    client.ask::<Value>(&command(&format!("XCLAIM s g c 0 {id} TIME {}", now_ms() - TTL_MS))).await?;
+    let [(_, _, idle_ms, _)]: [(String, String, i64, u64); 1] =
+        client.ask(&command("XPENDING s g - + 1")).await.with_context(|| format!("{entries:?}"))?;
+    check_near("the idle time", idle_ms, TTL_MS)?;
+
+    let mut memcached = BufReader::new(TcpStream::connect(cluster.node(0)?.memcached_addr()).await?);
+    memcached.write_all(format!("set m 0 {end_s} 1\r\n1\r\n").as_bytes()).await?;
+    memcached.read_line(&mut String::new()).await?;
+    check(client, "PTTL m", 1, TTL_MS).await?;
+
+    eventually("the clock counts as right", Duration::from_secs(30), async || {
+        let warnings = client.status().await?.warnings;
+        ensure!(!warnings.iter().any(|text| text.contains("wall clock")), "{warnings:?}");
+        Ok(())
+    })
+    .await?;
+    cluster.wait_event(0, "to follow the wall clocks", Duration::from_secs(30)).await?;
+    cluster.node_mut(0)?.kill9()?;
+    cluster.node_mut(0)?.restart().await?;
+    let client = &mut cluster.node(0)?.client().await?;
+    ensure!(client.ask::<i64>(&command("PEXPIRETIME m")).await? == end_ms);
+    check_first_keys(client).await
+}
+
+#[test]
+fn absolute_times_of_commands_follow_a_clock_that_was_fast() {
+    with_corrected_clock(7200, check_commands);
+}
+
+#[test]
+fn absolute_times_of_commands_follow_a_clock_that_was_slow() {
+    with_corrected_clock(-7200, check_commands);
+}
+
+async fn caskctl(cluster: &Cluster, args: &[&str]) -> Result<String> {
+    let mut command = Command::new(binary("caskctl")?);
+    command.args(["--addr", &cluster.node(0)?.addr()]).args(args);
+    run_for(command, LIMIT).await?.success().with_context(|| format!("{args:?}"))
+}
+
+/// Empties a cluster, fills it by a command of `caskctl`, and checks its keys.
+async fn refill(cluster: &Cluster, args: &[&str]) -> Result<()> {
+    let mut client = cluster.node(0)?.client().await?;
+    client.ask::<()>(&cmd("FLUSHALL")).await?;
+    caskctl(cluster, args).await?;
+    check_first_keys(&mut client).await.with_context(|| format!("{args:?}"))
+}
+
+#[test]
+fn backups_exports_and_undo_carry_the_corrected_times() {
+    with_corrected_clock(7200, async |corrected| {
+        let (plain, folder) = (Cluster::start(1).await?, tempfile::tempdir()?);
+        let [backup, back, export, rescued] = ["backup", "back", "keys.jsonl", "rescued.jsonl"]
+            .map(|it| folder.path().join(it).display().to_string());
+        caskctl(corrected, &["backup", "create", &backup]).await?;
+        caskctl(corrected, &["export", "--output", &export]).await?;
+        refill(&plain, &["import", &export]).await?;
+        refill(&plain, &["backup", "restore", &backup, "--keys-only"]).await?;
+        caskctl(&plain, &["backup", "create", &back]).await?;
+        refill(corrected, &["import", &export]).await?;
+        refill(corrected, &["backup", "restore", &back, "--keys-only"]).await?;
+
+        tokio::time::sleep(Duration::from_millis(1100)).await;
+        let (at_s, _): (i64, u64) = corrected.node(0)?.client().await?.ask(&cmd("TIME")).await?;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        refill(
+            corrected,
+            &["restore", "--prefix", "", "--at", &jiff::Timestamp::from_second(at_s)?.to_string(), "--yes"],
+        )
+        .await?;
+
+        corrected.node_mut(0)?.stop().await?;
+        let store = corrected.node(0)?.data_dir().display().to_string();
+        caskctl(&plain, &["export", "--store", &store, "--output", &rescued]).await?;
+        refill(&plain, &["import", &rescued]).await
+    });
+}
