@@ -29,9 +29,13 @@ pub const FREE_SPACE: &str = "delete keys, enlarge the file system, or add a nod
 #[doc(hidden)]
 pub const MORE_COPIES: &str = "start the nodes that are down, add a witness (weight = 0), or accept one copy \
                                with min_replicas_to_write = 0";
+/// The remedy for writes that would reach only one machine.
+#[doc(hidden)]
+pub const OTHER_MACHINE: &str = "start a node or a witness (weight = 0) on another machine, or accept one \
+                                 machine with min_replicas_to_write = 1";
 /// The remedy for a wall clock that differs from cluster time.
 pub const SET_CLOCK: &str =
-    "correct the clock (NTP); expiry does not depend on it, but logs and certificates do";
+    "correct the clock (NTP); expiry does not depend on one clock, but logs and certificates do";
 
 /// The settings by which the replies to a client would depend on its node.
 pub const SHARED_SETTINGS: [&str; 6] = [

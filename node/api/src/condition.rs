@@ -105,6 +105,14 @@ impl Status {
         with_data.len().min(self.replication_factor.into()).saturating_sub(1).max(on_witness)
     }
 
+    /// Returns whether the default of `min_replicas_to_write` refuses writes because only these members run,
+    /// and share one of the cluster's machines.
+    #[doc(hidden)]
+    pub fn lacks_second_machine<'a>(&self, mut members: impl Iterator<Item = &'a MemberStatus>) -> bool {
+        let Some(first) = members.next().filter(|it| !it.machine.is_empty()) else { return false };
+        self.min_replicas_auto > 0 && members.all(|it| it.machine == first.machine)
+    }
+
     /// Returns whether a report of this age, in milliseconds, no longer describes its node.
     pub fn is_old(&self, report_age_ms: u64) -> bool {
         let least_ms = if self.lacks_lease() { UNLEASED_REPORT_AGE_MS_MAX } else { REPORT_AGE_MS_MAX };

@@ -1,7 +1,7 @@
 //! `node can-stop`: whether the other nodes serve all keys without a given one.
 
 use anyhow::Context as _;
-use caskade_api::advice::MORE_COPIES;
+use caskade_api::advice::{MORE_COPIES, OTHER_MACHINE};
 use caskade_api::{MemberStatus, NodeCondition, Nodes, PartitionView, RingView, Status};
 use redis::cmd;
 use serde_json::json;
@@ -23,6 +23,7 @@ pub(super) async fn run(addr: &Addr, node: &str, out: &mut Output) -> anyhow::Re
     let mut answers = config::ask_all(addr, "min_replicas_to_write").await?;
     answers.retain(|it| it.member.id != member.id);
     let settings = answers.iter().filter_map(|it| it.answer.as_ref().ok()).flatten();
+    let is_auto = settings.clone().any(|(_, it)| it.value == "auto");
     let mut followers_min = settings.map(|(_, it)| status.followers_min(&it.value)).max().unwrap_or(0);
     // While TLS or the password changes, only the peer port of a node is in reach. Its report has the value.
     answers.retain(|it| {
@@ -33,7 +34,7 @@ pub(super) async fn run(addr: &Addr, node: &str, out: &mut Output) -> anyhow::Re
         reported.is_none()
     });
     let unread = answers.iter().find_map(config::failure).filter(|_| member.state != "down");
-    let obstacle = obstacle(member, &status, &nodes, &client.read(&ring)?, followers_min)
+    let obstacle = obstacle(member, &status, &nodes, &client.read(&ring)?, (followers_min, is_auto))
         .or(unread.map(|node| format!("the settings of {node} cannot be read; see `caskctl doctor`")));
     let text = match &obstacle {
         None if member.state == "down" => format!("node {} is down already", member.label()),
@@ -51,7 +52,7 @@ fn obstacle(
     status: &Status,
     nodes: &Nodes,
     ring: &RingView,
-    followers_min: usize,
+    (followers_min, is_auto): (usize, bool),
 ) -> Option<String> {
     if status.lacks_lease() {
         return Some("the asked node has no lease, and so no present state; see `caskctl doctor`".to_owned());
@@ -82,6 +83,11 @@ fn obstacle(
     {
         return Some(format!(
             "writes would fail, because min_replicas_to_write is {followers_min}; {MORE_COPIES}"
+        ));
+    }
+    if is_auto && status.lacks_second_machine(remaining()) {
+        return Some(format!(
+            "writes would fail, because the other nodes share one machine; {OTHER_MACHINE}"
         ));
     }
     let needs_it = |partition: &&PartitionView| {

@@ -225,6 +225,10 @@ pub struct MemberStatus {
     pub peer_addrs: Vec<String>,
     /// Failure zone.
     pub zone: String,
+    /// The hosts that name its machine. Absent if each node has a machine of its own, or all share one.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub machine: String,
     /// Weight: its share of the data relative to other members.
     pub weight: u32,
     /// Registered incarnation: the number of its starts.

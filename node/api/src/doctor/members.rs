@@ -112,8 +112,8 @@ pub(super) fn one_voter(of: &Examined) -> Vec<Advised> {
                 fails, writes have no second disk"
             .to_owned(),
         remedy: format!(
-            "add a third node, so that the cluster survives the loss of any one; a witness without data is \
-             enough\n{}",
+            "add a third node, so that the cluster survives the loss of any one; a witness with room for \
+             the writes of an absence is enough\n{}",
             advice::start_further_node(" --weight 0", &of.status)
         ),
     }]
@@ -121,7 +121,13 @@ pub(super) fn one_voter(of: &Examined) -> Vec<Advised> {
 
 pub(super) fn writes_refused(of: &Examined) -> Vec<Advised> {
     let demanded = of.setting("min_replicas_to_write").map(|(_, value)| of.status.followers_min(value));
-    let followers = of.status.followers_among(of.status.members.iter().filter(|member| member.state == "up"));
+    let up = || of.status.members.iter().filter(|member| member.state == "up");
+    let is_auto = of.setting("min_replicas_to_write").any(|(_, value)| value == "auto");
+    if is_auto && of.status.lacks_second_machine(up()) {
+        let cause = "writes fail with NOREPLICAS: all nodes that are up share one machine".to_owned();
+        return vec![Advised { cause, remedy: advice::OTHER_MACHINE.to_owned() }];
+    }
+    let followers = of.status.followers_among(up());
     let Some(demanded) = demanded.max().filter(|demanded| *demanded > followers) else { return Vec::new() };
     let cause = format!(
         "writes fail with NOREPLICAS: min_replicas_to_write is {demanded}, but the cluster can meet only \

@@ -12,6 +12,8 @@ caskade_engine::planted_bugs! {
         WitnessStandsAside,
         /// Without zones, the ring puts both copies of a partition on one machine.
         CopiesShareMachine,
+        /// R30: a stand-in on the machine of the primary counts as the second disk.
+        NeighbourSuffices,
         /// R17: a last in-sync replica that went back serves before the other copies are merged.
         OlderCopyServes,
         /// Absolute times do not follow the wall clocks when most of them were set.

@@ -21,7 +21,8 @@ fn hosts(announcement: &Announcement) -> BTreeSet<&str> {
 
 impl ClusterState {
     /// Returns the machines, if the data nodes run on several ones and two members share one.
-    pub(super) fn machines(&self) -> Machines {
+    #[doc(hidden)]
+    pub fn machines(&self) -> Machines {
         if !self.uses_protocol_7() || ClusterBug::CopiesShareMachine.is_planted() {
             return Machines::new();
         }
@@ -41,6 +42,19 @@ impl ClusterState {
             machines.iter().filter(|(node, _)| self.holds_data(**node)).map(|(_, it)| it).collect();
         let is_shared: bool = BTreeSet::from_iter(machines.values()).len() < machines.len();
         if of_data.len() > 1 && is_shared { machines } else { Machines::new() }
+    }
+
+    /// Returns the number of the followers on the primary's machine, if a stand-in has put them there. They
+    /// may share its disk, so they do not replace a copy on another machine.
+    pub(super) fn followers_beside_primary(&self, partition: Partition) -> usize {
+        let has_stand_in: bool = self.receiving(partition).any(|replica| replica.stand_in.is_some());
+        if !has_stand_in || ClusterBug::NeighbourSuffices.is_planted() {
+            return 0;
+        }
+        let machines: Machines = self.machines();
+        let Some(own) = self.primary(partition).and_then(|node| machines.get(&node)) else { return 0 };
+        let beside = || self.receiving(partition).filter(|replica| machines.get(&replica.node) == Some(own));
+        if beside().any(|replica| replica.stand_in.is_some()) { beside().count() - 1 } else { 0 }
     }
 
     fn holds_data(&self, node: NodeId) -> bool {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::machines::Machines;
 use super::ring::NodeShare;
 use super::state::{ClusterState, Member, MemberStatus, PartitionState, Replica, ReplicaRole};
 use super::words::{self, counted};
@@ -15,12 +16,13 @@ use crate::id::{NodeId, Partition};
 /// Returns the status of the cluster: epoch, ring hash, copies, members, partitions, and warnings with their
 /// remedies.
 pub fn status(state: &ClusterState) -> api::Status {
+    let machines: Machines = state.machines();
     api::Status {
         epoch: state.epoch,
         ring_hash: ring_hash(state),
         replication_factor: state.replication_factor,
         copies_now: state.copies_now(),
-        members: state.members.values().map(|one| member(state, one)).collect(),
+        members: state.members.values().map(|one| member(state, one, &machines)).collect(),
         auto_rebalance: !state.manual_rebalance,
         protocol: state.protocol_version,
         generation: state.generation,
@@ -86,7 +88,7 @@ pub(super) fn member_state(state: &ClusterState, member: &Member) -> &'static st
     }
 }
 
-fn member(state: &ClusterState, member: &Member) -> api::MemberStatus {
+fn member(state: &ClusterState, member: &Member, machines: &Machines) -> api::MemberStatus {
     let announced = &member.announcement;
     api::MemberStatus {
         id: announced.node.to_string(),
@@ -101,6 +103,7 @@ fn member(state: &ClusterState, member: &Member) -> api::MemberStatus {
         client_addr: announced.client_addr.clone(),
         peer_addrs: announced.peer_addrs.clone(),
         zone: state.zone_of(member).to_owned(),
+        machine: machines.get(&announced.node).cloned().unwrap_or_default(),
         weight: state.weight_of(member),
         incarnation: announced.incarnation,
         leaving: state.placement.leaving.contains(&announced.node),

@@ -33,17 +33,16 @@ impl ClusterState {
         let is_given_up = |replica: &Replica| replica.unmerged.is_some_and(|it| it.seen.is_some());
         let mut others =
             self.partition(partition).into_iter().flat_map(|entry| entry.replicas.iter().skip(1));
-        usize::from(
-            self.uses_protocol_7()
-                && self.ring.replicas(partition).len() > 1
-                // A single node keeps taking writes if its first partner dies before it has any copy.
-                && !self.promotions.is_empty()
-                && !others.all(is_given_up)
-                && !ClusterBug::OneDiskSuffices.is_planted(),
-        )
+        let needs_one = self.uses_protocol_7()
+            && self.ring.replicas(partition).len() > 1
+            // A single node keeps taking writes if its first partner dies before it has any copy.
+            && !self.promotions.is_empty()
+            && !others.all(is_given_up)
+            && !ClusterBug::OneDiskSuffices.is_planted();
+        if needs_one { 1 + self.followers_beside_primary(partition) } else { 0 }
     }
 
-    /// Returns the highest [`Self::followers_by_default`] of all partitions.
+    /// Returns 1 if [`Self::followers_by_default`] demands a follower in any partition.
     #[doc(hidden)]
     pub fn most_followers_by_default(&self) -> usize {
         usize::from(all_partitions().any(|partition| self.followers_by_default(partition) > 0))

@@ -63,8 +63,12 @@ impl Watch for Progress {
             ids.iter().filter(|id| has_data(id) || state.is_witness(**id) && state.data_members() > 1);
         let followers_min =
             world.settings.min_replicas_to_write.map_or(state.most_followers_by_default(), |it| it as usize);
+        let machines = state.machines();
+        let lacks_machine = world.settings.min_replicas_to_write.is_none()
+            && BTreeSet::from_iter(ids.iter().filter_map(|id| machines.get(id))).len() == 1;
         let is_promised = 2 * voters.intersection(&ids).count() > voters.len()
             && takers.count() > followers_min
+            && !lacks_machine
             && world.network.is_open()
             && world.full_disks.is_empty();
         for (number, (version, since_us)) in self.keys.iter_mut().enumerate() {

@@ -90,6 +90,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     ClusterBug::OneDiskSuffices => two_disks::one_of_two_stops,
     ClusterBug::WitnessStandsAside => two_disks::disk_is_lost_while_a_witness_stands_in,
     ClusterBug::CopiesShareMachine => two_disks::machine_with_two_nodes_is_lost,
+    ClusterBug::NeighbourSuffices => two_disks::only_other_machine_stops,
     DataBug::FullWitnessStays => two_disks::witness_runs_out_of_space,
     DataBug::FullFollowerStaysOut => two_disks::only_follower_has_no_free_byte,
     DataBug::InSyncBeforeSync => recoveries::new_copy_loses_power_while_its_source_is_away,

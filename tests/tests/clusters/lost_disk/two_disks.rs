@@ -123,7 +123,7 @@ fn single_copies_can_be_allowed_and_a_give_up_names_their_period() {
 }
 
 /// Gives each two nodes an address of their own.
-fn on_three_machines(cluster: &mut Cluster) -> Result<()> {
+fn two_on_each_machine(cluster: &mut Cluster) -> Result<()> {
     for (node, place) in cluster.nodes_mut().iter_mut().zip(0..) {
         node.set_host([127, 83, 0, 1 + place / 2].into());
     }
@@ -135,7 +135,7 @@ fn on_three_machines(cluster: &mut Cluster) -> Result<()> {
 #[test]
 fn loss_of_a_machine_with_two_nodes_loses_no_key_also_after_an_upgrade() {
     let builder = Builder::new(6).node_variable(0, "CASKADE_PROTOCOL_MAX", "6");
-    with_prepared(builder, LIMIT, on_three_machines, async |cluster| {
+    with_prepared(builder, LIMIT, two_on_each_machine, async |cluster| {
         let written = Written::first(cluster).await?;
         cluster.node_mut(0)?.set_variable("CASKADE_PROTOCOL_MAX", None);
         cluster.node_mut(0)?.restart().await?;
@@ -152,6 +152,26 @@ fn loss_of_a_machine_with_two_nodes_loses_no_key_also_after_an_upgrade() {
         .await?;
         cluster.wait_converged(SOON).await?;
         (0..2).try_for_each(|node| lose_disk(cluster, node))?;
+        written.check(cluster).await
+    });
+}
+
+#[test]
+fn nodes_of_one_machine_refuse_writes_while_the_only_other_machine_is_down() {
+    with_prepared(Builder::new(3), LIMIT, two_on_each_machine, async |cluster| {
+        let mut written = Written::first(cluster).await?;
+        let alone = cluster.ids().await?.remove(2);
+        let refused = caskctl(cluster, &["node", "can-stop", &alone]).await?;
+        ensure!(refused.code == Some(1) && refused.stdout.contains("share one machine"), "{refused:?}");
+        cluster.node_mut(2)?.stop().await?;
+        cluster.wait_member_state(&alone, "down", SOON).await?;
+        ensure_writes_are_refused(cluster.node(0)?).await?;
+        let found = caskctl(cluster, &["doctor"]).await?.stdout;
+        ensure!(found.contains("share one machine") && names_remedies(&found), "{found}");
+
+        let mut client = cluster.node(0)?.client().await?;
+        client.ask::<()>(cmd("CONFIG").arg(&["SET", "min-replicas-to-write", "1"])).await?;
+        written.change(cluster).await?;
         written.check(cluster).await
     });
 }

@@ -108,3 +108,20 @@ pub(super) async fn machine_with_two_nodes_is_lost(rng: &mut StdRng, traces: &Tr
     cluster.until_served_without(5).await?;
     check_all(&cluster, 0, "kept").await
 }
+
+/// Nodes 0 and 1 share a machine, and node 2 has the other one.
+pub(super) async fn only_other_machine_stops(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    settings::fix(&[Choice::SharedMachines]);
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    set_all(&cluster, 0, "old").await?;
+    cluster.stop(2).await?;
+    let mut wire = cluster.site.connect_steadily(0)?;
+    for number in 0..KEYS {
+        let reply = wire.ask(&format!("SET k{number} new")).await;
+        let is_refused = reply.as_ref().and_then(Reply::code) == Some("NOREPLICAS");
+        demand(is_refused, || format!("a write gets {reply:?}"))?;
+    }
+    check_all(&cluster, 0, "old").await?;
+    cluster.wait_whole().await?;
+    set_all(&cluster, 0, "new").await
+}
