@@ -391,7 +391,7 @@ impl Client {
         &self.addr
     }
 
-    /// Returns the server's time, in milliseconds since 1970. A node returns cluster time.
+    /// Returns the server's time, in milliseconds since 1970.
     pub async fn time_ms(&mut self) -> Result<u64, ClientError> {
         self.ask(&redis::cmd("TIME")).await.map(in_ms)
     }

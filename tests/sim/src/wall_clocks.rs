@@ -21,7 +21,7 @@ use crate::world::World;
 const APART_MS: i64 = 3 * 3_600_000;
 /// Time within which absolute times follow the wall clocks, in seconds.
 const FOLLOWS_WITHIN_S: u64 = 30;
-/// Error that remains after that, in milliseconds: the rounding to seconds, and the drift of the worst clocks.
+/// Error that remains then, in milliseconds: the rounding to seconds, and the drift of the worst clocks.
 const REMAINING_MS: u64 = 1_000;
 
 static ARE_APART: AtomicBool = AtomicBool::new(false);

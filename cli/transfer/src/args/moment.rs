@@ -11,7 +11,7 @@ use jiff::tz::{Offset, OffsetConflict, TimeZone};
 
 use super::values::parse_ttl;
 
-/// A time less than this ahead of cluster time counts as now: the clock of its author may be ahead.
+/// A time less than this ahead of the cluster's time counts as now: the clock of its author may be ahead.
 const CLOCK_AHEAD_MS: u64 = 1000;
 /// The forms of a time, for errors.
 const FORMS: &str = "write 30s, 10m, 2h or 1d (ago), '2026-01-31 23:59:00' (UTC), \
@@ -34,7 +34,7 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// Returns the time in milliseconds since 1970, at most `now_ms`, which is cluster time. A time ago in a
+    /// Returns the time in milliseconds since 1970, at most `now_ms`, the cluster's time. A time ago in a
     /// unit other than `ms` becomes the nearest whole second: whole seconds are moments of the whole cluster.
     ///
     /// # Errors

@@ -164,5 +164,5 @@ rows! {
         .docs("db db", "Exchanges two databases. All nodes must be up."),
     memory::time => spec("time", 1, GROUP, LOADING | STALE | FAST).kind(Kind::Other).tips(&[VARYING])
         .of(Cluster)
-        .docs("", "Returns cluster time."),
+        .docs("", "Returns the time on which most nodes agree."),
 }

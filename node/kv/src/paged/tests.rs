@@ -58,7 +58,8 @@ proptest! {
     #[test]
     fn answers_are_those_of_a_plain_string(actions in prop::collection::vec(action(), 1..60)) {
         use_small_sizes(true);
-        let (key, at) = (Bytes::from("k"), At { now_ms: 1, version: 1, value_bytes_max: 600, correction: crate::Correction::NONE });
+        let key = Bytes::from("k");
+        let at = At { now_ms: 1, version: 1, value_bytes_max: 600, correction: crate::Correction::NONE };
         let mut model = Entry { value: vec![255; 70].into(), user_flags: 7, expiry_ms: 9, version: 1 };
         let (mut stored, mut pages) = (model.clone(), BTreeMap::<Bytes, Bytes>::new());
         for (place, action) in [Action::SetBit(3, false)].iter().chain(&actions).enumerate() {
