@@ -168,7 +168,7 @@ fn damaged_page_is_healed_and_a_lost_one_fails_only_the_commands_that_need_it() 
 
 #[test]
 fn takeover_merges_each_collection_whole_from_one_side() {
-    with_cluster(with_small_pages(2), LIMIT, async |cluster| {
+    with_cluster(with_small_pages(2).arg("--min-replicas-to-write", "0"), LIMIT, async |cluster| {
         let mut founder = cluster.node(0)?.client().await?;
         for name in ["by-founder", "by-other", "by-both", "deleted", "{renamed}"] {
             add(&mut founder, name, 0..300).await?;
