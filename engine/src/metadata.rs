@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use crate::directory::{Directory, read_small};
 use crate::error::IoError;
+use crate::file_system::{OpenMode, passing};
 
 /// Suffix of these files' names; no file of the engine itself has it.
 const SUFFIX: &str = ".kept";
@@ -25,6 +26,12 @@ pub(crate) fn read(directory: &Directory, name: &str) -> Result<Option<Vec<u8>>,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(IoError::new("read", path, error)),
     }
+}
+
+/// Returns whether the bytes under this name are in the page cache; `true` if the system does not tell.
+pub(crate) fn is_cached(directory: &Directory, name: &str) -> bool {
+    let file = directory.file_system().open(&path_of(directory, name), OpenMode::Read);
+    file.is_ok_and(|file| !passing::is_cold(&*file, 0, 1))
 }
 
 /// Removes the bytes under this name durably, if there are any.

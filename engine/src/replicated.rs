@@ -478,6 +478,12 @@ impl Store {
         metadata::read(&self.0.directory, name)
     }
 
+    /// Returns whether the bytes under this name exist and are in the page cache. It does not load them.
+    #[doc(hidden)]
+    pub fn is_metadata_cached(&self, name: &str) -> bool {
+        metadata::is_cached(&self.0.directory, name)
+    }
+
     /// Sets the clock that the times of the history follow; it returns `None` while it does not know the
     /// time. Without it, that is the machine's. Only the first call has an effect; make it before the first
     /// append.

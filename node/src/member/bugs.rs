@@ -18,5 +18,7 @@ caskade_engine::planted_bugs! {
         OutdatedLoginLasts,
         /// R17: a copy of a stopped node's directory registers at another address, because it is not older.
         FreshCopyTakesPlace,
+        /// R5: a store with a weak `sync` counts as complete after its volume has lost its cache.
+        RemountGoesUnnoticed,
     }
 }

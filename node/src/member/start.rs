@@ -119,6 +119,10 @@ impl Member {
                 if member.unsynced.may_have_lost() && member.is_serving() && !member.plane.is_recovering() {
                     blocking(|| member.unsynced.end_loss());
                 }
+                // After a failure of the store, its path may lead to a volume that was mounted again.
+                if !member.plane.store_failed() {
+                    member.unsynced.keep_cached();
+                }
                 member.checks.saving.store(false, Ordering::Release);
             });
         }

@@ -1,7 +1,7 @@
 //! Decides whether this node's store may lack writes that it has acknowledged (rule R5).
 //!
-//! With a weak `sync`, such writes are in the operating system's cache. They outlast the process, but not the
-//! machine. So the store has a note, `store/unsynced.kept`, with one line of text:
+//! With a weak `sync`, such writes are in the operating system's cache. They outlast the process, but neither
+//! the machine nor a detached volume. So the store has a note, `store/unsynced.kept`, with one line of text:
 //!
 //! | line | meaning |
 //! |---|---|
@@ -10,6 +10,9 @@
 //! | `lost`, or anything else | writes may be lost, and the cluster has yet to act on that |
 //!
 //! A store without the note has synced every write, or is of release 0.4.0 or older.
+//!
+//! A volume that is mounted again has an empty cache. So `boot ID` counts only while the note itself is in
+//! that cache, and the running node keeps it there.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,6 +20,7 @@ use caskade_engine::SyncPolicy;
 use caskade_engine::replicated::Store;
 
 use super::bugs::MemberBug;
+use crate::host::blocking;
 
 /// Name of the store's metadata entry.
 const NAME: &str = "unsynced";
@@ -36,10 +40,13 @@ impl UnsyncedNote {
     pub(super) fn begin(engine: &Store, boot: u64) -> Self {
         let is_weak = engine.sync_policy() != SyncPolicy::Always;
         let this_boot = format!("boot {boot:016x}");
+        // Asked first, because the read brings the note into the cache.
+        let has_cache = engine.is_metadata_cached(NAME) || MemberBug::RemountGoesUnnoticed.is_planted();
         let may_have_lost = match engine.read_metadata(NAME) {
             Ok(None) => is_weak && engine.stats().records_total > 0,
             // The opening of the store has synced what the last process left in the cache.
-            Ok(Some(line)) => line != SYNCED.as_bytes() && (boot == 0 || line != this_boot.as_bytes()),
+            Ok(Some(line)) if line == this_boot.as_bytes() => boot == 0 || !has_cache,
+            Ok(Some(line)) => line != SYNCED.as_bytes(),
             Err(_) => true,
         };
         let note = Self {
@@ -62,6 +69,14 @@ impl UnsyncedNote {
     pub(super) fn end_loss(&self) {
         if self.may_have_lost.swap(false, Ordering::AcqRel) {
             self.write(self.running.as_deref());
+        }
+    }
+
+    /// Reads the note, so that the system does not drop it from its cache as unused. Blocks.
+    pub(super) fn keep_cached(&self) {
+        if self.running.is_some() {
+            // A failure only makes the next start more careful.
+            drop(blocking(|| self.engine.read_metadata(NAME)));
         }
     }
 
@@ -90,9 +105,32 @@ impl UnsyncedNote {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use caskade_engine::testing::FaultyFileSystem;
     use caskade_engine::{Options, Record};
 
     use super::*;
+
+    #[test]
+    fn store_is_suspect_if_its_volume_has_lost_its_cache_while_it_was_open() {
+        let start = |disk: &FaultyFileSystem| {
+            let mut options = Options::new("/store");
+            options.sync = SyncPolicy::Never;
+            UnsyncedNote::begin(&Store::open_on(Arc::new(disk.clone()), options).unwrap().0, 1)
+        };
+        let mounted_again = |disk: &FaultyFileSystem| {
+            let image = disk.crashed(0);
+            image.evict();
+            image
+        };
+        let disk = FaultyFileSystem::new();
+        let running = start(&disk);
+        assert!(!start(&disk.killed()).may_have_lost(), "a killed process");
+        assert!(start(&mounted_again(&disk)).may_have_lost(), "a detached volume");
+        running.note_closed();
+        assert!(!start(&mounted_again(&disk)).may_have_lost(), "an orderly stop");
+    }
 
     #[test]
     fn store_is_suspect_only_after_a_reboot_with_unsynced_writes_and_until_the_cluster_knows() {
