@@ -76,5 +76,13 @@ caskade_engine::planted_bugs! {
         SettlesCopiesApart,
         /// R24: the first node that adopts a lowered limit evicts the excess of all.
         FirstNodeEvictsAll,
+        /// R19: after a give-up, a copy that was catching up serves heads whose pages exist nowhere.
+        GapBreaksCollections,
+        /// R5: a copy that is catching up compacts the last state that it has had whole.
+        CompactsWholeState,
+        /// R5: after a further start, such a copy takes its present state for whole.
+        RestartForgetsWholeState,
+        /// R19: a give-up takes the deletion of a renamed collection, but not its new head.
+        TakesHalfOfRenaming,
     }
 }

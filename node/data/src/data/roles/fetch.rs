@@ -10,12 +10,14 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::replicated::position_of;
+use caskade_engine::spaces::TreeId;
 use tokio::sync::oneshot;
 
-use super::tail::{Copies, Place, TailOfCollections, tree_id};
+use super::tail::{ChangedCollections, Copies, Past, Place, TailOfCollections, tree_id};
 use crate::cluster::absence::TermStart;
 use crate::data::cells::{Cells, Completion, Role};
 use crate::data::copy::{CopyError, Transfer, Transfers, scattered};
+use crate::data::message::BULK_BYTES;
 use crate::host::blocking;
 use crate::id::{Partition, Term};
 use crate::mutation::{Mutation, planted};
@@ -115,7 +117,7 @@ impl<'a> Newer<'a> {
         for source in &self.sources {
             records.extend(Transfers::new(self.cells).newest_up_to(*source, up_to, &listed).await?);
         }
-        records.extend(readers.run(move || engine.newest_up_to(partition, up_to, &positions)).await?);
+        records.extend(self.newest_up_to(lookup.up_to, positions).await?);
         Ok(Some(records))
     }
 
@@ -127,7 +129,7 @@ impl<'a> Newer<'a> {
     /// their number.
     pub(super) async fn take_whole_keys(
         &self,
-        mut collections: TailOfCollections,
+        collections: &mut TailOfCollections,
     ) -> Result<usize, CopyError> {
         let holds_back =
             |record: &Record| collections.holds_back(record, (position_of(&record.key), record.version));
@@ -151,6 +153,36 @@ impl<'a> Newer<'a> {
         self.take(&last, |record| planted(Mutation::ReassembleWithoutJournal) && is_journal(&record.key))
             .await
             .map(drop)
+    }
+
+    /// Returns the collections that lack a page to the state of this version, which this copy has had whole.
+    /// `refused` has the trees of the heads that a fetch did not take.
+    pub(super) async fn return_broken(
+        &self,
+        whole: RecordVersion,
+        refused: BTreeSet<TreeId>,
+    ) -> Result<(), CopyError> {
+        let shared = &self.cells.shared;
+        let partition = self.partition;
+        let mut changed = ChangedCollections::new(self, partition, self.term, whole, refused);
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let entries;
+            (entries, next) = shared.engine.inventory_page(partition, from);
+            let newer = entries.iter().filter(|entry| entry.version > whole.0);
+            let positions: Arc<[u64]> = newer.map(|entry| entry.position).collect();
+            let mut done = 0;
+            while done < positions.len() {
+                let engine = shared.engine.clone();
+                let all = Arc::clone(&positions);
+                let page = move || engine.copy_page(partition, &all[done..], BULK_BYTES as u64);
+                let (records, count) = shared.readers.read(page).await?;
+                records.iter().for_each(|(record, _)| changed.note(record));
+                done += count;
+            }
+            tokio::task::yield_now().await;
+        }
+        changed.return_broken().await
     }
 
     /// Stores other records, in as few batches as possible.
@@ -207,6 +239,19 @@ impl<'a> Newer<'a> {
             self.cells.cell(self.partition).storing.fetch_add(usize::from(lasts), Ordering::AcqRel);
             lasts
         })
+    }
+}
+
+impl Past for Newer<'_> {
+    async fn newest_up_to(
+        &self,
+        up_to: RecordVersion,
+        positions: BTreeSet<u64>,
+    ) -> Result<Vec<Record>, CopyError> {
+        let shared = &self.cells.shared;
+        let engine = shared.engine.clone();
+        let partition = self.partition;
+        Ok(shared.readers.run(move || engine.newest_up_to(partition, up_to.0, &positions)).await?)
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::assignments::Assignments;
 use super::recovery::FetchedTails;
+use super::whole_state::WholeStates;
 use crate::cluster::absence::Absences;
 use crate::cluster::state::{ClusterState, MemberStatus};
 use crate::data::cells::{Cells, Role};
@@ -35,6 +36,7 @@ pub(crate) struct Roles {
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) assignments: Assignments,
     pub(super) fetched_tails: FetchedTails,
+    pub(super) whole_states: WholeStates,
     /// Hand-overs that run, by partition and term, so that none is started twice.
     pub(super) handing_over: Mutex<HashSet<(Partition, Term)>>,
     /// Permits of hand-overs.
@@ -60,6 +62,7 @@ impl Roles {
             reconciler: Arc::clone(reconciler),
             assignments: Assignments::load(&cells.shared.engine),
             fetched_tails: FetchedTails::default(),
+            whole_states: WholeStates::load(&cells.shared.engine),
             handing_over: Mutex::default(),
             hand_overs: Semaphore::new(HAND_OVERS_MAX),
             look_back: Arc::clone(look_back),
@@ -98,8 +101,10 @@ impl Roles {
         let adopted = if registered { self.adopt_assignments(&state, &mut ended) } else { None };
         let takes_part = adopted.is_some().then_some(incarnation);
         let unadopted = adopted.unwrap_or_default();
+        let absences = state.absences();
         if takes_part.is_some() {
             self.shared.damage.note_healed(&state);
+            self.whole_states.follow(&self.shared, &state, &absences);
         }
         let former = self.shared.view.load_full();
         let has_same_rules = former.state.protocol_version == state.protocol_version;
@@ -108,7 +113,6 @@ impl Roles {
         } else {
             all_partitions().collect()
         };
-        let absences = state.absences();
         let writes_alone = |of: &Absences, partition: Partition| {
             of.of(partition).map(|it| (it.writes_alone, it.acknowledges_alone()))
         };
@@ -159,9 +163,16 @@ impl Roles {
         let view = self.shared.view.load_full();
         let confirmed = self.shared.redundancy.confirmed_reader();
         let node = self.shared.node;
+        let whole_states = self.whole_states.all();
+        let has_room = self.shared.disks.room_reader();
         self.shared.engine.keep_states(move |partition| {
             let confirmed = RecordVersion(confirmed(partition));
-            kept_states(&view.state, &view.absences, node, partition, confirmed)
+            let mut states = kept_states(&view.state, &view.absences, node, partition, confirmed);
+            // A copy on a full disk could not catch up, and so would keep that state for ever.
+            if has_room() {
+                whole_states[usize::from(partition)].add_to(&mut states);
+            }
+            states
         });
     }
 

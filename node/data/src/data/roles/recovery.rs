@@ -117,6 +117,6 @@ impl Roles {
         let source = self.reconciler.transfers.begin(partition, term, node)?;
         let mut newer = Newer::list(&self.cells, partition, term, vec![source], &[]).await?;
         newer.leave_deleted();
-        newer.take_whole_keys(TailOfCollections::default()).await
+        newer.take_whole_keys(&mut TailOfCollections::default()).await
     }
 }

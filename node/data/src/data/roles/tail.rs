@@ -7,7 +7,10 @@
 //! is stored after its slots, and no other record replaces a slot that it names.
 //!
 //! After a give-up, this store's own trees may have gaps and [strays](crate::recovery), too. A head then also
-//! gets the records that strays have replaced, if it is of a later term than these.
+//! gets the records that strays have replaced, if it is of a later term than these. A collection that still
+//! lacks a page is [`broken`].
+
+mod broken;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +18,7 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::spaces::{Space, TreeId, anchor_key, page_key, space_of, tree_of};
 
+pub(super) use self::broken::{ChangedCollections, Past};
 use crate::id::Partition;
 use crate::kv::collection::{Anchor, PageWalk, Scrap};
 use crate::partition::{
@@ -60,6 +64,8 @@ pub(super) struct TailOfCollections {
     parts: BTreeMap<TreeId, BTreeMap<Bytes, Part>>,
     /// After a give-up: the records that would take the strays back.
     reversals: Option<BTreeMap<Bytes, Record>>,
+    /// The trees whose heads were not taken, because they lack a page.
+    pub(super) refused: BTreeSet<TreeId>,
 }
 
 /// A record of a tree that this store lacks.
@@ -131,7 +137,7 @@ impl TailOfCollections {
 
     /// Stores the collections that are whole, after all other records; returns the number of stored records.
     pub(super) async fn take<C: Copies>(
-        mut self,
+        &mut self,
         copies: &C,
         partition: Partition,
     ) -> Result<usize, C::Error> {
@@ -272,10 +278,16 @@ impl TailOfCollections {
         // A renamed collection must wait until its former key has another head.
         loop {
             let before = left.len();
+            self.refused.clear();
             for head in std::mem::take(&mut left) {
-                match self.take_head(copies, partition, head.record(copies).await?, journal).await? {
+                let record = head.record(copies).await?;
+                let id = tree_id(&record);
+                match self.take_head(copies, partition, record, journal).await? {
                     Some(count) => taken += count,
-                    None => left.push(head),
+                    None => {
+                        self.refused.extend(id);
+                        left.push(head);
+                    }
                 }
             }
             if left.is_empty() || left.len() == before {

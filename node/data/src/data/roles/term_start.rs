@@ -6,10 +6,11 @@
 //! publishes no write until the committed state names a follower with the tail, or shows that it writes
 //! alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_engine::spaces::TreeId;
 use futures::future::{FutureExt as _, join, join_all, select_ok};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,7 +22,7 @@ use crate::cluster::state::{Change, PartitionState, PrimaryRef, Replica, Replica
 use crate::data::copy::{CopyError, Transfer};
 use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
-use crate::partition::{Phase, PrimaryEvent, RecoveryStep};
+use crate::partition::{DataBug, Phase, PrimaryEvent, RecoveryStep};
 use crate::recovery::{Evidence, RecordVersion, tail_of};
 
 /// Time for which the clients wait for the tail to reach a follower. Then it is sent while the primary
@@ -52,7 +53,8 @@ impl Roles {
             .await;
         let start = Start { roles: self, partition, term };
         let stand_ins = start.earlier_stand_ins();
-        start.fetch_after_give_up().await;
+        let refused = start.repeat_after_give_up(|| start.fetch()).await;
+        start.repeat_after_give_up(|| start.return_broken(refused.clone())).await;
         let tail = start.tail();
         let mut sharing = start.share(tail).boxed();
         let shared =
@@ -151,19 +153,36 @@ impl Start<'_> {
         )
     }
 
-    /// Takes the newest records of the other running copies, so that no client builds on an older one.
-    async fn fetch_after_give_up(&self) {
+    /// Performs a step that only the term of a give-up needs, and repeats it for a while if it fails.
+    async fn repeat_after_give_up<T: Default, F>(&self, step: impl Fn() -> F) -> T
+    where
+        F: Future<Output = Result<T, CopyError>>,
+    {
         let deadline = Instant::now() + FETCH_PATIENCE;
-        while self.holds(|absence, _| absence.is_given_up)
-            && Instant::now() < deadline
-            && let Err(error) = self.fetch().await
-        {
-            tracing::debug!(partition = self.partition, %error, "cannot fetch the remaining copies yet");
+        while self.holds(|absence, _| absence.is_given_up) && Instant::now() < deadline {
+            match step().await {
+                Ok(result) => return result,
+                Err(error) => tracing::debug!(partition = self.partition, %error, "cannot end a give-up yet"),
+            }
             sleep(10 * PAUSE_MIN).await;
         }
+        T::default()
     }
 
-    async fn fetch(&self) -> Result<usize, CopyError> {
+    /// Returns the collections that still lack a page to an earlier state.
+    async fn return_broken(&self, refused: BTreeSet<TreeId>) -> Result<(), CopyError> {
+        let Self { roles, partition, term } = *self;
+        // In a damaged store, a page that is absent may yet be healed.
+        let applies = !roles.shared.damage.is_in(partition) && !DataBug::GapBreaksCollections.is_planted();
+        let Some(whole) = roles.whole_states.of(partition).version().filter(|_| applies) else {
+            return Ok(());
+        };
+        Newer::list(&roles.cells, partition, term, Vec::new(), &[]).await?.return_broken(whole, refused).await
+    }
+
+    /// Takes the newest records of the other running copies, so that no client builds on an older one.
+    /// Returns the trees of the heads that it has not taken.
+    async fn fetch(&self) -> Result<BTreeSet<TreeId>, CopyError> {
         let Self { roles, partition, term } = *self;
         let state = roles.shared.state();
         let entry = state.partition(partition).ok_or(CopyError::Void)?;
@@ -187,7 +206,9 @@ impl Start<'_> {
             Err(CopyError::Damaged(_)) => BTreeMap::new(),
             found => found?.unwrap_or_default(),
         };
-        newer.take_whole_keys(TailOfCollections::after_give_up(reversals)).await
+        let mut collections = TailOfCollections::after_give_up(reversals);
+        newer.take_whole_keys(&mut collections).await?;
+        Ok(collections.refused)
     }
 
     /// Returns a follower once it has the tail; `None` if that is not needed, or not possible.

@@ -56,7 +56,7 @@ pub struct Disks {
     progress: Progress,
     own: Mutex<Own>,
     /// State of this node's disk, readable without the lock.
-    state: AtomicU8,
+    state: Arc<AtomicU8>,
     /// Bytes that may be appended before the next measurement.
     unmeasured: AtomicI64,
     /// Whether [`FAR_BYTES`] were free above the low mark at the last measurement.
@@ -125,7 +125,7 @@ impl Disks {
             notices: notices.clone(),
             progress: progress.clone(),
             own: Mutex::default(),
-            state: AtomicU8::default(),
+            state: Arc::default(),
             unmeasured: AtomicI64::default(),
             is_far: AtomicBool::default(),
             is_exhausted: AtomicBool::default(),
@@ -177,6 +177,12 @@ impl Disks {
     /// Returns the state of this node's disk.
     pub fn own_state(&self) -> DiskState {
         DiskState::from_byte(self.state.load(Ordering::Acquire)).unwrap_or_default()
+    }
+
+    /// Returns a function that returns whether this node's disk is above its low mark. It owns no store.
+    pub(crate) fn room_reader(&self) -> impl Fn() -> bool + Send + Sync + use<> {
+        let state = Arc::clone(&self.state);
+        move || state.load(Ordering::Acquire) == DiskState::Ok as u8
     }
 
     /// Returns whether no disk is known to be below its low mark.

@@ -3,14 +3,17 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
+use caskade_engine::replicated::position_of;
 use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::origin_key;
 use futures::executor::block_on;
 
 use super::*;
 use crate::kv::collection::{Collection, Head, Kind, PAGE_BYTES_MIN, Source, Writes, attach, plain};
 use crate::kv::staging::Plan;
 use crate::kv::{Effect, NewEntry, Stop, use_small_sizes};
-use crate::partition::{entry, fit_journal, journal_with_vote, record};
+use crate::partition::{Origin, entry, fit_journal, journal_with_vote, record};
+use crate::recovery::RecordVersion;
 
 const FIRST: Bytes = Bytes::from_static(b"{tag}first");
 const SECOND: Bytes = Bytes::from_static(b"{tag}second");
@@ -120,6 +123,8 @@ struct Fake {
     own: RefCell<Disk>,
     newer: Vec<Record>,
     fetches_left: Cell<usize>,
+    /// The last state that `own` has had whole.
+    whole: Disk,
 }
 
 impl Copies for Fake {
@@ -140,13 +145,46 @@ impl Copies for Fake {
     }
 }
 
+impl Past for Fake {
+    async fn newest_up_to(&self, _: RecordVersion, positions: BTreeSet<u64>) -> Result<Vec<Record>, ()> {
+        let former =
+            |key: &Bytes| self.whole.0.get(key).cloned().unwrap_or(record(key.clone(), Effect::Remove));
+        Ok(self
+            .own
+            .borrow()
+            .0
+            .keys()
+            .filter(|key| positions.contains(&position_of(key)))
+            .map(former)
+            .collect())
+    }
+}
+
+/// Returns a store that has taken these records after a whole state, and was then promoted by a give-up.
+fn promoted(whole: &Disk, newer: Vec<Record>) -> Disk {
+    let fake =
+        Fake { own: RefCell::new(whole.clone()), newer, fetches_left: Cell::new(0), whole: whole.clone() };
+    block_on(fake.store(fake.newer.clone())).unwrap();
+    let version = RecordVersion(whole.highest_version());
+    let mut changed = ChangedCollections::new(&fake, partition_of(&FIRST), 2, version, BTreeSet::new());
+    fake.newer.iter().for_each(|record| changed.note(record));
+    block_on(changed.return_broken()).unwrap();
+    fake.own.into_inner()
+}
+
+/// Returns each list that lacks one of these records.
+fn with_one_gap(all: &[Record]) -> impl Iterator<Item = Vec<Record>> {
+    (0..all.len()).map(|lacking| [&all[..lacking], &all[lacking + 1..]].concat())
+}
+
 fn newer(own: &Disk, source: &Disk) -> Vec<Record> {
     source.0.values().filter(|record| record.version > own.highest_version()).cloned().collect()
 }
 
 /// Returns a store after it has taken these records from a source that fails after so many fetches.
 fn taken(own: &Disk, newer: Vec<Record>, fetches: usize) -> (Disk, bool) {
-    let fake = Fake { own: RefCell::new(own.clone()), newer, fetches_left: Cell::new(fetches) };
+    let fake =
+        Fake { own: RefCell::new(own.clone()), newer, fetches_left: Cell::new(fetches), whole: own.clone() };
     let mut tail = TailOfCollections::default();
     for (record, index) in fake.newer.iter().zip(0..) {
         if !tail.holds_back(record, (index, record.version)) {
@@ -238,4 +276,75 @@ fn two_keys_never_share_the_pages_of_a_renamed_collection() {
     all.retain(|record| record.key != SECOND);
     let (disk, _) = taken(&own, all, usize::MAX);
     assert_eq!((disk.len(&FIRST), disk.len(&SECOND)), (0, 100));
+}
+
+#[test]
+fn collection_with_a_gap_returns_to_the_whole_state_and_leaves_no_page() {
+    for before in [0_u32, 100] {
+        let mut whole = Disk::default();
+        whole.add(&FIRST, 0..before);
+        let mut source = whole.clone();
+        source.add(&FIRST, before..130);
+        let all = newer(&whole, &source);
+        assert_eq!(promoted(&whole, all.clone()).0, source.0);
+        let pages = |disk: &Disk| {
+            let live = disk.0.values().filter(|it| space_of(&it.key) == Space::Pages && it.value.is_some());
+            Vec::from_iter(live.map(|it| (it.key.clone(), it.value.clone())))
+        };
+        // Without the head of a new collection, its anchor leads the sweeper to its pages.
+        let has_head = |some: &Vec<Record>| before > 0 || some.iter().any(|record| record.key == FIRST);
+        let mut returned = 0;
+        for some in with_one_gap(&all).filter(has_head) {
+            let disk = promoted(&whole, some);
+            if disk.len(&FIRST) == 130 {
+                continue;
+            }
+            returned += 1;
+            assert_eq!((disk.len(&FIRST), pages(&disk)), (before.into(), pages(&whole)));
+            let origin = origin_key(partition_of(&FIRST), Some(position_of(&FIRST)));
+            let former = whole.0.get(&FIRST).map_or(0, |head| head.version);
+            let origin = Origin::decode(disk.0.get(&origin[..]).cloned(), disk.0[&FIRST].version);
+            assert_eq!(origin, Some(Origin::Own(former)));
+        }
+        assert!(returned >= all.len() - 2, "only the lack of an anchor or of a new head breaks nothing");
+    }
+}
+
+#[test]
+fn old_head_gets_back_the_pages_that_were_swept_after_its_lost_deletion() {
+    let mut whole = Disk::default();
+    whole.add(&FIRST, 0..100);
+    let mut source = whole.clone();
+    source.write(whole.0.keys().filter(|key| **key != FIRST).map(|key| (key.clone(), None)).collect());
+    assert_eq!(promoted(&whole, newer(&whole, &source)).len(&FIRST), 100);
+}
+
+#[test]
+fn renamed_collection_with_a_gap_has_exactly_one_key() {
+    let mut whole = Disk::default();
+    whole.add(&SECOND, 0..100);
+    let mut source = whole.clone();
+    source.add(&SECOND, 100..130);
+    let entry = source.entry(&SECOND).unwrap();
+    let head = Head::decode(&entry.value).unwrap();
+    let id = head.paging.as_ref().unwrap().id;
+    source.write([attach(&FIRST, head, &entry, id), vec![(SECOND, None)]].concat());
+    let all = newer(&whole, &source);
+    for some in with_one_gap(&all).filter(|some| some.iter().any(|record| record.key == FIRST)) {
+        let disk = promoted(&whole, some);
+        let lengths = (disk.len(&FIRST), disk.len(&SECOND));
+        assert!([(130, 0), (0, 100)].contains(&lengths), "{lengths:?}");
+    }
+}
+
+#[test]
+fn prepared_write_that_builds_on_a_gap_is_dropped() {
+    let mut whole = Disk::default();
+    whole.add(&FIRST, 0..100);
+    let mut source = whole.clone();
+    source.add(&FIRST, 100..129);
+    let followed = source.clone();
+    source.prepare(&FIRST, 129..130, false);
+    assert_eq!(promoted(&whole, newer(&whole, &source)).outcomes(&FIRST), (129, 130));
+    assert_eq!(promoted(&whole, newer(&followed, &source)).outcomes(&FIRST), (100, 100));
 }
