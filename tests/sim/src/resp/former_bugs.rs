@@ -18,6 +18,7 @@ mod restores;
 mod shared_state;
 mod standby;
 mod two_disks;
+mod weak_sync;
 
 use caskade_node::cluster::bugs::ClusterBug;
 use caskade_node::data::DataBug;
@@ -95,6 +96,11 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::FullFollowerStaysOut => two_disks::only_follower_has_no_free_byte,
     DataBug::InSyncBeforeSync => recoveries::new_copy_loses_power_while_its_source_is_away,
     MemberBug::WeakStoreIsSuspect => recoveries::weak_disk_is_lost_while_a_node_is_away,
+    DataBug::GapBreaksCollections => weak_sync::source_is_lost_while_a_copy_catches_up,
+    DataBug::CompactsWholeState => weak_sync::source_is_lost_while_a_copy_catches_up,
+    DataBug::TakesHalfOfRenaming => weak_sync::source_is_lost_while_a_copy_catches_up,
+    DataBug::RestartForgetsWholeState => weak_sync::source_is_lost_after_a_second_start,
+    MemberBug::RemountGoesUnnoticed => weak_sync::volume_of_the_last_copy_is_mounted_again,
     DataBug::MergeAppliesVotes => recoveries::refused_vote_meets_a_give_up,
     DataBug::FetchRevivesKeys => restores::primary_loses_power_beside_a_restored_copy,
     DataBug::NewJournalHidesVotes => restores::restored_primary_commits_before_the_votes_return,

@@ -14,7 +14,7 @@ use crate::run::start_copy;
 
 const KEYS: usize = 200;
 
-async fn weak_cluster(rng: &mut StdRng, traces: &Traces) -> Result<SceneCluster, String> {
+pub(super) async fn weak_cluster(rng: &mut StdRng, traces: &Traces) -> Result<SceneCluster, String> {
     let mut settings = Settings::default();
     settings.sync = SyncPolicy::Never;
     SceneCluster::form(rng, traces, 3, settings).await
@@ -24,12 +24,12 @@ fn keys() -> Vec<String> {
     Vec::from_iter((0..KEYS).map(|number| format!("k{number}")))
 }
 
-async fn set_all(cluster: &SceneCluster, node: usize, value: &str) -> Result<(), String> {
+pub(super) async fn set_all(cluster: &SceneCluster, node: usize, value: &str) -> Result<(), String> {
     let sets = Vec::from_iter(keys().iter().map(|key| format!("SET {key} {value}")));
     cluster.ask(node, &sets.join("; ")).await.map(drop)
 }
 
-async fn check_all(cluster: &SceneCluster, node: usize, value: &str) -> Result<(), String> {
+pub(super) async fn check_all(cluster: &SceneCluster, node: usize, value: &str) -> Result<(), String> {
     let found = cluster.ask(node, &format!("MGET {}", keys().join(" "))).await?;
     let kept = found.texts().iter().filter(|text| **text == value).count();
     demand(kept == KEYS, || format!("only {kept} of {KEYS} keys have the value {value}"))
