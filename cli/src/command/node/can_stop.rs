@@ -77,7 +77,8 @@ fn obstacle(
         ));
     }
     let remaining = || status.members.iter().filter(stays);
-    if member.weight > 0
+    // A witness may stop if writes fail with it, too.
+    if (member.weight > 0 || status.followers_among(remaining().chain([member])) >= followers_min)
         && remaining().any(|other| other.weight > 0)
         && status.followers_among(remaining()) < followers_min
     {

@@ -57,8 +57,10 @@ fn pair_refuses_writes_while_one_node_is_down_until_a_witness_joins() {
         let found = caskctl(cluster, &["doctor"]).await?.stdout;
         ensure!(found.contains("NOREPLICAS") && names_remedies(&found), "{found}");
 
-        cluster.add_node_with(&[("--weight", "0")]).await?;
+        let witness = cluster.add_node_with(&[("--weight", "0")]).await?;
         written.change(cluster).await?;
+        let refused = caskctl(cluster, &["node", "can-stop", &cluster.node(witness)?.addr()]).await?;
+        ensure!(refused.code == Some(1) && refused.stdout.contains("must not stop"), "{refused:?}");
         written.check(cluster).await
     });
 }
