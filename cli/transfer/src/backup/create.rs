@@ -24,6 +24,7 @@ use crate::collections::names::are_alike;
 use crate::compressed::COMPRESSION;
 use crate::exit::Exit;
 use crate::members;
+use crate::mirror::continuity::TIME_WAS_SET;
 use crate::mirror::{Copied, Updated};
 use crate::output::{Output, count};
 use crate::warning::warn;
@@ -90,7 +91,7 @@ impl Begun {
     /// Describes the records that were copied since the begin, as a backup that follows the `earlier` ones.
     ///
     /// # Errors
-    /// Another cluster, or another generation of it, has taken the addresses meanwhile.
+    /// Another cluster or generation has taken the addresses meanwhile, or the cluster has set its time.
     pub(super) async fn describe(
         &self,
         addr: &Addr,
@@ -107,6 +108,7 @@ impl Begun {
                 "the cluster was replaced or taken over during the backup; no backup was made; repeat the \
                  command"
             );
+            ensure!(now.correction_epoch <= status.correction_epoch, TIME_WAS_SET);
         }
         let has_types = contents.has_types || !are_alike(&updated.databases, &Databases::default());
         let spare = updated.databases.moving().map(|moving| updated.databases.stored(moving.spare));

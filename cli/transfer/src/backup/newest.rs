@@ -39,7 +39,8 @@ pub(super) struct Newest {
 }
 
 impl Newest {
-    /// Opens the store of this cluster, or creates it. Empties one that is damaged or of another generation.
+    /// Opens the store of this cluster, or creates it. Empties one that is damaged, of another generation,
+    /// or from before the cluster has set its time.
     pub(super) fn open(
         folder: &Folder,
         status: &Status,
@@ -54,6 +55,7 @@ impl Newest {
         let new = Owner {
             cluster_id: status.cluster_id.clone(),
             generation: status.generation,
+            correction_epoch: status.correction_epoch,
             ..Owner::default()
         };
         let Some((path, owner)) = ours else {
@@ -63,8 +65,9 @@ impl Newest {
             new.create(&path)?;
             return Self::empty(path, new);
         };
+        let is_current = (owner.generation, owner.correction_epoch) == (new.generation, new.correction_epoch);
         match Store::open_on(file_system(), options(&path)) {
-            Ok((store, recovery)) if !recovery.is_damaged() && owner.generation == status.generation => {
+            Ok((store, recovery)) if !recovery.is_damaged() && is_current => {
                 owner.write(&path)?;
                 return Ok(Self { store, path, owner });
             }

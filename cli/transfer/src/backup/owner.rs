@@ -28,6 +28,9 @@ const DOCUMENT_BYTES_MAX: u64 = 64 << 20;
 pub(super) struct Owner {
     pub(super) cluster_id: String,
     pub(super) generation: u32,
+    /// [`Status::correction_epoch`](caskade_api::Status::correction_epoch) when the records were read.
+    #[serde(default)]
+    pub(super) correction_epoch: u64,
     /// Number of the backup; `None`: the folder has the newest records.
     pub(super) number: Option<u32>,
     /// [`Description::identity`] and [`Description::order_ms`] of the backup.

@@ -124,7 +124,8 @@ async fn create(
 ) -> anyhow::Result<Exit> {
     let begun = Begun::at(addr).await?;
     let (cluster_id, generation) = (begun.status.cluster_id.clone(), begun.status.generation);
-    let origin = Origin { cluster_id, generation, processes: runs(addr, &begun.status).await };
+    let (correction_epoch, processes) = (begun.status.correction_epoch, runs(addr, &begun.status).await);
+    let origin = Origin { cluster_id, generation, correction_epoch, processes };
     let (sink, earlier) = block_in_place(|| Sink::open(bucket, origin))?;
     let made = async {
         let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);

@@ -20,7 +20,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use caskade_api::{Status, advice, escape};
 use caskade_client::target::TargetArgs;
 use caskade_engine::Record;
@@ -40,6 +40,7 @@ use crate::backup::setup::Part;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::block_in_place;
 use crate::exit::Exit;
+use crate::mirror::continuity::TIME_WAS_SET;
 use crate::output::{Output, count};
 use crate::store::stopped::{self, Stopped};
 use crate::store::store_in;
@@ -188,12 +189,12 @@ async fn export(
 async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress) -> anyhow::Result<Keys> {
     let place = &mut progress.workplace;
     let prefix = args.prefix.as_encoded_bytes();
-    let job = |cluster_id| Job { cluster_id, prefix: prefix.to_vec() };
+    let job = |cluster_id, correction_epoch| Job { cluster_id, correction_epoch, prefix: prefix.to_vec() };
     if let Some(directory) = &args.store {
         let Stopped { store, is_damaged, databases, correction, libraries, gaps } =
             block_in_place(|| stopped::open(&store_in(directory)))?;
         (progress.libraries, progress.gaps) = (Some(libraries), gaps);
-        *place = args.output.as_ref().map(|output| Workplace::beside(output, &job(None))).transpose()?;
+        *place = args.output.as_ref().map(|output| Workplace::beside(output, &job(None, 0))).transpose()?;
         return Ok(Keys {
             store,
             prefix: prefix.into(),
@@ -213,8 +214,12 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
         Err(ClientError::Refused { .. }) => None,
         libraries => Some(libraries?.into_iter().map(|(_, code)| code).collect()),
     };
+    let correction_epoch = correction_epoch_at(&addr).await.unwrap_or(0);
     let workplace = place.insert(match &args.output {
-        Some(output) => Workplace::beside(output, &job(Some(client.read::<Status>(&status)?.cluster_id)))?,
+        Some(output) => Workplace::beside(
+            output,
+            &job(Some(client.read::<Status>(&status)?.cluster_id), correction_epoch),
+        )?,
         None => Workplace::temporary()?,
     });
     let store = block_in_place(|| workplace.records())?;
@@ -231,12 +236,18 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
     };
     for _ in 0..COPIES_MAX {
         let updated = mirror::update(&addr, "export", &keys, &Budget::default()).await?;
+        ensure!(correction_epoch_at(&addr).await.is_none_or(|it| it <= correction_epoch), TIME_WAS_SET);
         keys.time_ms = updated.moment_ms.unwrap_or(0);
         if std::mem::replace(&mut keys.databases, updated.databases) == keys.databases {
             return Ok(keys);
         }
     }
     bail!("clients swap the databases again and again, so that their numbers at the moment are unknown")
+}
+
+/// Returns [`Status::correction_epoch`]; `None` if no node tells this user.
+async fn correction_epoch_at(addr: &Addr) -> Option<u64> {
+    Some(crate::members::status(&mut Client::connect(addr).await.ok()?).await.ok()?.correction_epoch)
 }
 
 /// Encodes all keys, and these libraries. `scratch` is the directory for a temporary file. Blocks.

@@ -33,6 +33,9 @@ const MARKER_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct Job {
     /// Id of the cluster; `None`: the export reads a store.
     pub(super) cluster_id: Option<String>,
+    /// [`Status::correction_epoch`](caskade_api::Status::correction_epoch) when the records were read.
+    #[serde(default)]
+    pub(super) correction_epoch: u64,
     pub(super) prefix: Vec<u8>,
 }
 
@@ -93,11 +96,14 @@ impl Workplace {
         (&marker).take(MARKER_BYTES_MAX).read_to_end(&mut json).map_err(|_| foreign())?;
         let former: Job = serde_json::from_slice(&json).map_err(|_| foreign())?;
         marker.try_lock().map_err(|error| anyhow!("another export uses {name}: {error}"))?;
-        let other = if former.cluster_id == job.cluster_id { "prefix" } else { "cluster" };
-        ensure!(
-            former == *job,
-            "{name} has an unfinished export of another {other}; remove it, or name another file"
-        );
+        let which = if former.cluster_id != job.cluster_id {
+            "of another cluster"
+        } else if former.prefix != job.prefix {
+            "of another prefix"
+        } else {
+            "from before the cluster has set its time"
+        };
+        ensure!(former == *job, "{name} has an unfinished export {which}; remove it, or name another file");
         Ok(Self { path, output: Some(output.to_owned()), _lock: Some(marker), _temporary: None })
     }
 

@@ -19,6 +19,9 @@ use crate::partitions::Source;
 use crate::sums::Sums;
 use crate::task::each_partition;
 
+/// The error of a copy whose records have the expiries from before and after a correction of the clocks.
+pub(crate) const TIME_WAS_SET: &str =
+    "the cluster has set its time meanwhile, which has moved all expiries; repeat the command";
 /// Connections that compare partitions concurrently.
 const CONNECTIONS: usize = 8;
 /// Bytes of records that are read together from a store.

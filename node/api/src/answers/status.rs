@@ -49,6 +49,10 @@ pub struct Status {
     /// The number for which `auto` stands in the setting `min_replicas_to_write`, now.
     #[doc(hidden)]
     pub min_replicas_auto: usize,
+    /// Epoch in which the cluster last set its time; 0 if it never has. That moves the expiry of each key
+    /// without a new version, so a copy of the records must then begin again.
+    #[doc(hidden)]
+    pub correction_epoch: u64,
     /// Background tasks of all nodes.
     pub tasks: Vec<Task>,
     /// Warnings for the operator: a cluster of one node, no secret, a node that is down.

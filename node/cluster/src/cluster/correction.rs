@@ -5,10 +5,12 @@
 //! consistent state at each whole second of cluster time.
 
 use super::bugs::ClusterBug;
-use super::parts::CORRECTION;
+use super::parts::{CORRECTION, text_of};
 use super::state::{Change, ClusterState};
 use crate::documents::DocumentName;
+use crate::id::Epoch;
 
+const NAME: DocumentName = DocumentName::Part { number: CORRECTION, node: None };
 /// Largest distance of wall clocks that agree, and of these from Unix time, in milliseconds.
 const AGREE_MS: u64 = 1_000;
 
@@ -17,6 +19,11 @@ impl ClusterState {
     #[doc(hidden)]
     pub fn correction_ms(&self) -> i64 {
         self.part(CORRECTION, None)
+    }
+
+    /// Returns the epoch of the last change of the correction; 0 if there was none.
+    pub(super) fn correction_epoch(&self) -> Epoch {
+        self.documents.get(&NAME).map_or(0, |document| document.since)
     }
 
     /// Returns the correction that most members' wall clocks ask for, unless the present one fits them.
@@ -39,9 +46,7 @@ impl ClusterState {
     /// Returns the change that replaces the present correction.
     #[doc(hidden)]
     pub fn correction_to(&self, correction_ms: i64) -> Change {
-        let name = DocumentName::Part { number: CORRECTION, node: None };
-        let replaces = self.documents.get(&name).map_or(0, |document| document.since);
-        Change::WriteDocument { name, replaces, text: super::parts::text_of(&correction_ms) }
+        Change::WriteDocument { name: NAME, replaces: self.correction_epoch(), text: text_of(&correction_ms) }
     }
 }
 

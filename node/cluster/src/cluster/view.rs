@@ -26,6 +26,7 @@ pub fn status(state: &ClusterState) -> api::Status {
         auto_rebalance: !state.manual_rebalance,
         protocol: state.protocol_version,
         generation: state.generation,
+        correction_epoch: state.correction_epoch(),
         partitions_under_replicated: state.under_replicated(),
         partitions_moving: state.moving(),
         partitions_unavailable: state.unavailable(),

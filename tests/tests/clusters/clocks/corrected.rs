@@ -1,11 +1,13 @@
 //! A node starts with a wall clock that is two hours off, and NTP then corrects it. Every absolute time that
 //! enters or leaves the node follows, and relative TTLs keep their length.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use caskade_tests::{Builder, Client, Cluster, Faketime, binary, eventually, run_for, with_cluster};
+use caskade_tests::object_store::ObjectStore;
+use caskade_tests::{Builder, Client, Cluster, Faketime, Program, binary, eventually, run_for, with_cluster};
 use redis::{Cmd, Value, cmd};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -46,21 +48,42 @@ async fn check(client: &mut Client, question: &str, unit_ms: i64, due_ms: i64) -
     check_near(question, number(&reply).with_context(|| format!("{question}: {reply:?}"))? * unit_ms, due_ms)
 }
 
-/// Checks the keys that [`with_corrected_clock`] has written.
-async fn check_first_keys(client: &mut Client) -> Result<()> {
+/// Checks the keys that [`with_clock`] has written, on a node whose time is `ahead_s` ahead.
+async fn check_first_keys(client: &mut Client, ahead_s: i64) -> Result<()> {
     for question in ["PTTL first", "HPTTL small FIELDS 1 f0", "HPTTL large FIELDS 1 f999", "PTTL large"] {
         check(client, question, 1, TTL_MS).await?;
     }
-    check(client, "HPEXPIRETIME large FIELDS 1 f5", 1, now_ms() + TTL_MS).await
+    check(client, "HPEXPIRETIME large FIELDS 1 f5", 1, now_ms() + ahead_s * 1000 + TTL_MS).await
 }
 
-fn with_corrected_clock(ahead_s: i64, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
+/// The file that a node's wall clock follows.
+struct WallClock(PathBuf);
+
+impl WallClock {
+    fn set(&self, ahead_s: i64) -> Result<()> {
+        let next = self.0.with_extension("next");
+        std::fs::write(&next, format!("{ahead_s:+}s"))?;
+        Ok(std::fs::rename(next, &self.0)?)
+    }
+
+    /// Sets the clock, and waits until the node follows.
+    async fn correct(&self, cluster: &Cluster, ahead_s: i64) -> Result<()> {
+        self.set(ahead_s)?;
+        let mut client = cluster.node(0)?.client().await?;
+        let follows = async || check(&mut client, "TIME", 1000, now_ms() + ahead_s * 1000).await;
+        eventually("TIME follows the wall clock", Duration::from_secs(30), follows).await?;
+        check_first_keys(&mut client, ahead_s).await
+    }
+}
+
+/// Starts a node whose clock is off, and writes the first keys.
+fn with_clock(ahead_s: i64, test: impl AsyncFnOnce(&mut Cluster, &WallClock) -> Result<()>) {
     let Some(faketime) = Faketime::find().unwrap() else { return };
     let folder = tempfile::tempdir().unwrap();
-    let (file, next) = (folder.path().join("clock"), folder.path().join("next"));
-    std::fs::write(&file, format!("{ahead_s:+}s")).unwrap();
+    let clock = WallClock(folder.path().join("clock"));
+    clock.set(ahead_s).unwrap();
     let mut builder = Builder::new(1).arg("--history-keep-s", "3600");
-    for (name, value) in faketime.variables_of_file(&file) {
+    for (name, value) in faketime.variables_of_file(&clock.0) {
         builder = builder.node_variable(0, name, &value);
     }
     with_cluster(builder, LIMIT, async |cluster| {
@@ -75,16 +98,12 @@ fn with_corrected_clock(ahead_s: i64, test: impl AsyncFnOnce(&mut Cluster) -> Re
             client.ask::<Value>(&command(&line)).await?;
         }
         check(&mut client, "TIME", 1000, now_ms() + ahead_s * 1000).await?;
-        std::fs::write(&next, "+0s")?;
-        std::fs::rename(&next, &file)?;
-        let follows = async || check(&mut client, "TIME", 1000, now_ms()).await;
-        eventually("TIME follows the wall clock", Duration::from_secs(30), follows).await?;
-        check_first_keys(&mut client).await?;
-        test(cluster).await
+        test(cluster, &clock).await
     });
 }
 
-async fn check_commands(cluster: &mut Cluster) -> Result<()> {
+async fn check_commands(cluster: &mut Cluster, clock: &WallClock) -> Result<()> {
+    clock.correct(cluster, 0).await?;
     let client = &mut cluster.node(0)?.client().await?;
     let end_s = (now_ms() + TTL_MS) / 1000;
     let end_ms = end_s * 1000;
@@ -150,17 +169,17 @@ async fn check_commands(cluster: &mut Cluster) -> Result<()> {
     cluster.node_mut(0)?.restart().await?;
     let client = &mut cluster.node(0)?.client().await?;
     ensure!(client.ask::<i64>(&command("PEXPIRETIME m")).await? == end_ms);
-    check_first_keys(client).await
+    check_first_keys(client, 0).await
 }
 
 #[test]
 fn absolute_times_of_commands_follow_a_clock_that_was_fast() {
-    with_corrected_clock(7200, check_commands);
+    with_clock(7200, check_commands);
 }
 
 #[test]
 fn absolute_times_of_commands_follow_a_clock_that_was_slow() {
-    with_corrected_clock(-7200, check_commands);
+    with_clock(-7200, check_commands);
 }
 
 async fn caskctl(cluster: &Cluster, args: &[&str]) -> Result<String> {
@@ -174,12 +193,13 @@ async fn refill(cluster: &Cluster, args: &[&str]) -> Result<()> {
     let mut client = cluster.node(0)?.client().await?;
     client.ask::<()>(&cmd("FLUSHALL")).await?;
     caskctl(cluster, args).await?;
-    check_first_keys(&mut client).await.with_context(|| format!("{args:?}"))
+    check_first_keys(&mut client, 0).await.with_context(|| format!("{args:?}"))
 }
 
 #[test]
 fn backups_exports_and_undo_carry_the_corrected_times() {
-    with_corrected_clock(7200, async |corrected| {
+    with_clock(7200, async |corrected, clock| {
+        clock.correct(corrected, 0).await?;
         let (plain, folder) = (Cluster::start(1).await?, tempfile::tempdir()?);
         let [backup, back, export, rescued] = ["backup", "back", "keys.jsonl", "rescued.jsonl"]
             .map(|it| folder.path().join(it).display().to_string());
@@ -204,5 +224,58 @@ fn backups_exports_and_undo_carry_the_corrected_times() {
         let store = corrected.node(0)?.data_dir().display().to_string();
         caskctl(&plain, &["export", "--store", &store, "--output", &rescued]).await?;
         refill(&plain, &["import", &rescued]).await
+    });
+}
+
+#[test]
+fn next_backup_has_the_corrected_expiries_of_unchanged_keys() {
+    with_clock(-7200, async |source, clock| {
+        let (plain, store, folder) = (Cluster::start(1).await?, ObjectStore::start()?, tempfile::tempdir()?);
+        let backup = async |cluster: &Cluster, args: &[&str]| {
+            let mut command = store.caskctl()?;
+            command
+                .current_dir(folder.path())
+                .args(["--addr", &cluster.node(0)?.addr(), "backup"])
+                .args(args);
+            run_for(command, LIMIT).await?.success()
+        };
+        let places = ["directory", "s3://backups/app"];
+        for place in places {
+            backup(source, &["create", place]).await?;
+        }
+        clock.correct(source, 0).await?;
+        let mut client = plain.node(0)?.client().await?;
+        for place in places {
+            backup(source, &["create", place]).await?;
+            client.ask::<()>(&cmd("FLUSHALL")).await?;
+            backup(&plain, &["restore", place, "--keys-only"]).await?;
+            check_first_keys(&mut client, 0).await.context(place)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn standby_gets_the_expiries_that_a_correction_has_moved() {
+    with_clock(0, async |source, clock| {
+        let (standby, folder) = (Cluster::start(1).await?, tempfile::tempdir()?);
+        let target = format!("redis://{}", standby.node(0)?.addr());
+        let mut follow = Command::new(binary("caskctl")?);
+        follow.current_dir(folder.path()).args(["--addr", &source.node(0)?.addr()]);
+        follow.args(["export", "--follow", "copy", "--to", &target, "--every", "1s"]);
+        let _following = Program::start(follow, &folder.path().join("follow"))?;
+        let mut client = standby.node(0)?.client().await?;
+        let mut has_expiries = async |ahead_s: i64| {
+            eventually("the standby has the expiries", Duration::from_secs(60), async || {
+                for question in ["PEXPIRETIME first", "HPEXPIRETIME large FIELDS 1 f5"] {
+                    check(&mut client, question, 1, now_ms() + ahead_s * 1000 + TTL_MS).await?;
+                }
+                Ok(())
+            })
+            .await
+        };
+        has_expiries(0).await?;
+        clock.correct(source, 7200).await?;
+        has_expiries(7200).await
     });
 }

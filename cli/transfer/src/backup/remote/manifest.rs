@@ -122,6 +122,9 @@ pub(super) struct Chain {
 pub(super) struct Origin {
     pub(super) cluster_id: String,
     pub(super) generation: u32,
+    /// [`Status::correction_epoch`](caskade_api::Status::correction_epoch) when the records were read.
+    #[serde(default)]
+    pub(super) correction_epoch: u64,
     /// The `run_id` of each node; empty if the user may not ask for it.
     pub(super) processes: Vec<String>,
 }
@@ -132,6 +135,7 @@ impl Origin {
     /// latter.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
         (&self.cluster_id, self.generation) == (&earlier.cluster_id, earlier.generation)
+            && self.correction_epoch == earlier.correction_epoch
             && (self.processes.is_empty() || self.processes.iter().any(|it| earlier.processes.contains(it)))
     }
 }

@@ -106,6 +106,9 @@ pub(super) struct State {
     pub(super) cluster_id: String,
     pub(super) generation: u32,
     pub(super) runs: Vec<String>,
+    /// [`Status::correction_epoch`](caskade_api::Status::correction_epoch) when the records were read.
+    #[serde(default)]
+    pub(super) correction_epoch: u64,
     /// Releases that know no scope would write all databases. They reject a state without the former name.
     #[serde(rename = "identity", alias = "target")]
     pub(super) target: Identity,
@@ -164,6 +167,7 @@ impl State {
             cluster_id: status.cluster_id,
             generation: status.generation,
             runs: Vec::new(),
+            correction_epoch: status.correction_epoch,
             password: fence::create(addr, target.is_cluster(), &fence::user(&scope)).await?,
             is_locked_out: false,
             target,
