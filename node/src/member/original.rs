@@ -141,7 +141,7 @@ impl StartingDirectory<'_> {
         if is_known_copy {
             return Err(self.known_copy().into());
         }
-        if !running_at(network, state, self.settings.bootstrap.iter().collect()).await.is_empty() {
+        if self.lists_running_member().await? {
             return Ok(());
         }
         let marks = Marks::load(self.engine, &self.settings.data_dir);
@@ -152,6 +152,15 @@ impl StartingDirectory<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a member answers at an address of the bootstrap list.
+    async fn lists_running_member(&self) -> Result<bool, NetError> {
+        // Another copy has the id of a member. A network that knows its original would ask that one instead.
+        let network = (self.temporary_network)().await?;
+        let running = running_at(&network, self.state, self.settings.bootstrap.iter().collect()).await;
+        network.peers().shutdown().await;
+        Ok(!running.is_empty())
     }
 
     fn known_copy(&self) -> Refusal {

@@ -1,6 +1,7 @@
 //! Copied directories and empty nodes never displace the real cluster.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
@@ -66,6 +67,21 @@ fn copies_of_running_nodes_stop_and_become_a_separate_cluster_with_their_own_sec
         copied.check(&staging).await?;
         running(&staging)?.client().await?.ask::<()>(&cmd("FLUSHALL")).await?;
         written.check(cluster).await
+    });
+}
+
+#[test]
+fn copy_takes_no_other_starting_copy_for_a_listed_member() {
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+        let mut copies = clone_of(cluster).await?;
+        // Each copy waits two seconds for this node, so the second one listens when the first reads its list.
+        cluster.node_mut(2)?.pause()?;
+        copies.node_mut(2)?.spawn()?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        copies.node_mut(0)?.spawn()?;
+        let reason = copies.node_mut(2)?.wait_end(SOON).await?.refusal()?;
+        ensure!(reason.contains("at another address"), "{reason}");
+        Ok(())
     });
 }
 
