@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::object_store::ObjectStore;
@@ -19,7 +19,7 @@ const TTL_MS: i64 = 1_800_000;
 const TOLERANCE_MS: i64 = 600_000;
 
 fn now_ms() -> i64 {
-    UNIX_EPOCH.elapsed().unwrap().as_millis() as i64
+    jiff::Timestamp::now().as_millisecond()
 }
 
 fn command(line: &str) -> Cmd {
@@ -77,11 +77,11 @@ impl WallClock {
 }
 
 /// Starts a node whose clock is off, and writes the first keys.
-fn with_clock(ahead_s: i64, test: impl AsyncFnOnce(&mut Cluster, &WallClock) -> Result<()>) {
-    let Some(faketime) = Faketime::find().unwrap() else { return };
-    let folder = tempfile::tempdir().unwrap();
+fn with_clock(ahead_s: i64, test: impl AsyncFnOnce(&mut Cluster, &WallClock) -> Result<()>) -> Result<()> {
+    let Some(faketime) = Faketime::find()? else { return Ok(()) };
+    let folder = tempfile::tempdir()?;
     let clock = WallClock(folder.path().join("clock"));
-    clock.set(ahead_s).unwrap();
+    clock.set(ahead_s)?;
     let mut builder = Builder::new(1).arg("--history-keep-s", "3600");
     for (name, value) in faketime.variables_of_file(&clock.0) {
         builder = builder.node_variable(0, name, &value);
@@ -100,6 +100,7 @@ fn with_clock(ahead_s: i64, test: impl AsyncFnOnce(&mut Cluster, &WallClock) -> 
         check(&mut client, "TIME", 1000, now_ms() + ahead_s * 1000).await?;
         test(cluster, &clock).await
     });
+    Ok(())
 }
 
 async fn check_commands(cluster: &mut Cluster, clock: &WallClock) -> Result<()> {
@@ -173,13 +174,13 @@ async fn check_commands(cluster: &mut Cluster, clock: &WallClock) -> Result<()> 
 }
 
 #[test]
-fn absolute_times_of_commands_follow_a_clock_that_was_fast() {
-    with_clock(7200, check_commands);
+fn absolute_times_of_commands_follow_a_clock_that_was_fast() -> Result<()> {
+    with_clock(7200, check_commands)
 }
 
 #[test]
-fn absolute_times_of_commands_follow_a_clock_that_was_slow() {
-    with_clock(-7200, check_commands);
+fn absolute_times_of_commands_follow_a_clock_that_was_slow() -> Result<()> {
+    with_clock(-7200, check_commands)
 }
 
 async fn caskctl(cluster: &Cluster, args: &[&str]) -> Result<String> {
@@ -197,7 +198,7 @@ async fn refill(cluster: &Cluster, args: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn backups_exports_and_undo_carry_the_corrected_times() {
+fn backups_exports_and_undo_carry_the_corrected_times() -> Result<()> {
     with_clock(7200, async |corrected, clock| {
         clock.correct(corrected, 0).await?;
         let (plain, folder) = (Cluster::start(1).await?, tempfile::tempdir()?);
@@ -224,11 +225,11 @@ fn backups_exports_and_undo_carry_the_corrected_times() {
         let store = corrected.node(0)?.data_dir().display().to_string();
         caskctl(&plain, &["export", "--store", &store, "--output", &rescued]).await?;
         refill(&plain, &["import", &rescued]).await
-    });
+    })
 }
 
 #[test]
-fn next_backup_has_the_corrected_expiries_of_unchanged_keys() {
+fn next_backup_has_the_corrected_expiries_of_unchanged_keys() -> Result<()> {
     with_clock(-7200, async |source, clock| {
         let (plain, store, folder) = (Cluster::start(1).await?, ObjectStore::start()?, tempfile::tempdir()?);
         let backup = async |cluster: &Cluster, args: &[&str]| {
@@ -252,11 +253,11 @@ fn next_backup_has_the_corrected_expiries_of_unchanged_keys() {
             check_first_keys(&mut client, 0).await.context(place)?;
         }
         Ok(())
-    });
+    })
 }
 
 #[test]
-fn standby_gets_the_expiries_that_a_correction_has_moved() {
+fn standby_gets_the_expiries_that_a_correction_has_moved() -> Result<()> {
     with_clock(0, async |source, clock| {
         let (standby, folder) = (Cluster::start(1).await?, tempfile::tempdir()?);
         let target = format!("redis://{}", standby.node(0)?.addr());
@@ -277,5 +278,5 @@ fn standby_gets_the_expiries_that_a_correction_has_moved() {
         has_expiries(0).await?;
         clock.correct(source, 7200).await?;
         has_expiries(7200).await
-    });
+    })
 }
