@@ -96,7 +96,13 @@ fn newer(events: &[Event], taken: &TakenOver) -> Option<Vec<Event>> {
     let events: Vec<Event> = events.iter().filter_map(as_seen).map(unconditional).chain(expiries).collect();
     let first = events.iter().filter(|event| event.side.lost).min_by_key(|event| event.answered);
     let moves_expiry = |event: &Event| matches!(event.ask, Ask::Expire(_) | Ask::Persist);
-    (!first.is_some_and(moves_expiry)).then_some(events)
+    // A write without a reply may have reached only the older side, and so may be the first one too.
+    let may_be_first = |event: &&Event| {
+        let is_open = event.side.generation == 0 && event.reply == Reply::Unknown;
+        is_open && first.is_none_or(|first| event.called < first.answered)
+    };
+    let is_known = !first.into_iter().chain(events.iter().filter(may_be_first)).any(moves_expiry);
+    is_known.then_some(events)
 }
 
 /// Returns the deletion that may follow an operation with an expiry. The side that was given up may have

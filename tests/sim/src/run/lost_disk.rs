@@ -299,8 +299,13 @@ impl LostDisk {
             let holders = Vec::from_iter(
                 self.stores.iter().filter(|(_, store)| store.is_live(key)).map(|(node, _)| node),
             );
-            if holders.len() < 2 {
-                let partition = partition_of(key);
+            let partition = partition_of(key);
+            // An operator who chooses this accepts one disk while all followers are out.
+            let is_accepted = || {
+                self.world.lock().settings.min_replicas_to_write == Some(0)
+                    && state.absences().of(partition).is_some_and(|absence| absence.writes_alone)
+            };
+            if holders.len() < 2 && !is_accepted() {
                 let entry = &state.partitions[usize::from(partition)];
                 return Err(format!(
                     "{key:?} is only on {holders:?}; {partition}: {entry}; {:?}",
