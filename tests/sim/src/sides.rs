@@ -93,16 +93,45 @@ fn newer(events: &[Event], taken: &TakenOver) -> Option<Vec<Event>> {
         _ => event,
     };
     let expiries = events.iter().filter(|event| event.side.generation == 0).filter_map(expiry);
-    let events: Vec<Event> = events.iter().filter_map(as_seen).map(unconditional).chain(expiries).collect();
-    let first = events.iter().filter(|event| event.side.lost).min_by_key(|event| event.answered);
+    let mut seen: Vec<Event> = events.iter().filter_map(as_seen).map(unconditional).chain(expiries).collect();
+    let first = seen.iter().filter(|event| event.side.lost).min_by_key(|event| event.answered);
     let moves_expiry = |event: &Event| matches!(event.ask, Ask::Expire(_) | Ask::Persist);
     // A write without a reply may have reached only the older side, and so may be the first one too.
     let may_be_first = |event: &&Event| {
         let is_open = event.side.generation == 0 && event.reply == Reply::Unknown;
         is_open && first.is_none_or(|first| event.called < first.answered)
     };
-    let is_known = !first.into_iter().chain(events.iter().filter(may_be_first)).any(moves_expiry);
-    is_known.then_some(events)
+    if first.is_some_and(moves_expiry) {
+        return None;
+    }
+    let open = seen.iter().filter(may_be_first).filter(|event| moves_expiry(event));
+    let carried: Vec<Vec<Event>> = open.map(|event| carried_by(event, events)).collect::<Option<_>>()?;
+    seen.extend(carried.concat());
+    Some(seen)
+}
+
+/// Returns the values that a merge may bring along with a change of the expiry: those that the older
+/// generation can have had when it was asked. `None` if a sum without a reply hides them.
+fn carried_by(change: &Event, events: &[Event]) -> Option<Vec<Event>> {
+    let earlier = events.iter().filter(|event| event.side.generation == 0 && event.called < change.called);
+    let replaced_before: u64 = earlier
+        .clone()
+        .filter(|event| event.answered < change.called)
+        .filter(|event| matches!(event.reply, Reply::Set(true) | Reply::Sum(_) | Reply::Deleted(true)))
+        .map(|event| event.called)
+        .max()
+        .unwrap_or(0);
+    let mut carried: Vec<Event> = Vec::new();
+    for event in earlier.filter(|it| it.reply == Reply::Unknown || it.answered >= replaced_before) {
+        let value: Bytes = match (&event.ask, &event.reply) {
+            (Ask::Set(value, _) | Ask::SetFor(value, ..), Reply::Set(true) | Reply::Unknown) => value.clone(),
+            (Ask::Add(_), Reply::Sum(sum)) => sum.to_string().into(),
+            (Ask::Add(_), Reply::Unknown) => return None,
+            _ => continue,
+        };
+        carried.push(Event { ask: Ask::Set(value, When::Always), ..change.clone() });
+    }
+    Some(carried)
 }
 
 /// Returns the deletion that may follow an operation with an expiry. The side that was given up may have
@@ -233,6 +262,16 @@ mod tests {
             let history = [&lost[..], &[lasting(length_ms), read(1, 300, "b")]].concat();
             assert!(checked(&history).is_err(), "{length_ms} ms");
         }
+    }
+
+    #[test]
+    fn change_of_the_expiry_without_a_reply_is_merged_with_the_value_that_it_has_met() {
+        let persist = event(0, 60, Ask::Persist, Reply::Unknown);
+        let pending = event(0, 40, Ask::Set(Bytes::from("c"), When::Always), Reply::Unknown);
+        let lost = [set(0, 10, "a"), set(0, 20, "b"), pending, persist, read(1, 120, "c")];
+        let then_reads = |value| checked(&[lost.as_slice(), &[read(1, 150, value)]].concat());
+        assert!(then_reads("b").is_ok());
+        assert!(then_reads("a").is_err());
     }
 
     #[test]
