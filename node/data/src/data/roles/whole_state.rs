@@ -2,9 +2,8 @@
 //!
 //! A copy that is no longer in-sync takes new writes before those that it has missed. Its collections return
 //! to this state if a give-up promotes it meanwhile. Invariant: the node notes the state before the copy
-//! takes such a write. With a weak `sync` the note is durable, because one power failure opens a gap there.
+//! takes such a write, and the note outlasts a restart.
 
-use caskade_engine::SyncPolicy;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::PARTITIONS;
 use parking_lot::Mutex;
@@ -38,10 +37,6 @@ impl WholeStates {
             tracing::warn!(%error, "cannot read the last whole states of this node's copies");
             None
         });
-        if numbers.is_some() && engine.sync_policy() == SyncPolicy::Always {
-            // This process does not update it. A stale note makes a collection return further than it must.
-            drop(engine.remove_metadata(NAME));
-        }
         let numbers = numbers.filter(|_| !DataBug::RestartForgetsWholeState.is_planted());
         let state = |number| match number {
             PRESENT => WholeState::Present,
@@ -68,7 +63,15 @@ impl WholeStates {
             let stored = || RecordVersion(engine.partition_stats(partition).highest_version);
             whole.follow(state, absences, shared.node, partition, stored)
         }));
-        if next != former && engine.sync_policy() != SyncPolicy::Always {
+        self.replace(engine, next);
+    }
+
+    fn replace(&self, engine: &Store, next: Vec<WholeState>) {
+        // A join then needs no sync. Such a copy counts as whole in its present state at its next absence.
+        let needs_note = |(old, new): (&WholeState, &WholeState)| {
+            old != new && (*old, *new) != (WholeState::Never, WholeState::Present)
+        };
+        if self.all().iter().zip(&next).any(needs_note) {
             let number = |state: &WholeState| match state {
                 WholeState::Present => PRESENT,
                 WholeState::Never => NEVER,
@@ -80,5 +83,22 @@ impl WholeStates {
             }
         }
         *self.0.lock() = next;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caskade_engine::Options;
+
+    use super::*;
+
+    #[test]
+    fn state_of_a_copy_that_catches_up_outlasts_a_restart_with_the_default_sync() {
+        let dir = tempfile::tempdir().unwrap();
+        let (engine, _) = Store::open(Options::new(dir.path())).unwrap();
+        for state in [WholeState::UpTo(RecordVersion(7)), WholeState::Present, WholeState::Never] {
+            WholeStates::load(&engine).replace(&engine, vec![state; PARTITIONS.into()]);
+            assert_eq!(WholeStates::load(&engine).of(3), state);
+        }
     }
 }
