@@ -244,6 +244,27 @@ fn no_node_shows_scripts_subscribers_clients_or_events_of_its_own() {
 }
 
 #[test]
+fn node_that_was_declared_down_takes_on_the_events_and_the_flush_that_it_has_missed() {
+    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+        let [mut a, _, _] = connect(&cluster.addrs())?;
+        let exists = format!("SCRIPT EXISTS {}", ask(&mut a, "SCRIPT LOAD return(7)")?);
+        talk(&mut a, &[("CONFIG SET notify-keyspace-events Ex", "OK")])?;
+        let absent = cluster.ids().await?.remove(2);
+        cluster.node_mut(2)?.pause()?;
+        let changes = [("SCRIPT FLUSH", "OK"), ("CONFIG SET notify-keyspace-events E$", "OK")];
+        eventually("the frozen node is left out", LIMIT, async || talk(&mut a, &changes)).await?;
+        cluster.node_mut(2)?.resume()?;
+        cluster.wait_member_state(&absent, "up", LIMIT).await?;
+        let expected = [("CONFIG GET notify-keyspace-events", "notify-keyspace-events $E"), (&exists, "0")];
+        for addr in cluster.addrs() {
+            let has_both = async || talk(&mut Wire::connect(&addr)?, &expected);
+            eventually("each node has both changes", LIMIT / 4, has_both).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn scripts_have_the_libraries_of_redis() {
     with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
         let wire = &mut Wire::connect(&cluster.node(0)?.addr())?;

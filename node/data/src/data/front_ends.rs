@@ -7,11 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::message::{Answer, Request};
 use super::shared::Shared;
 use super::uses::USED;
-use crate::id::NodeId;
+use crate::id::{Epoch, Incarnation, NodeId};
 
 /// Longest wait for another node's answer: about the time after which a silent node counts as down.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
@@ -56,6 +57,19 @@ impl FrontEnds {
     pub async fn tell(&self, words: Vec<Bytes>) -> Vec<NodeId> {
         let answers = self.ask_each(words).await.into_iter();
         answers.filter(|(_, answer)| answer.is_none()).map(|(node, _)| node).collect()
+    }
+
+    /// Returns the incarnation under which this node holds its roles. It changes after each absence, during
+    /// which no node has told this one anything.
+    #[doc(hidden)]
+    pub fn incarnations(&self) -> watch::Receiver<Option<Incarnation>> {
+        self.shared.view.takes_part.subscribe()
+    }
+
+    /// Returns the epoch of this node's committed state.
+    #[doc(hidden)]
+    pub fn epoch(&self) -> Epoch {
+        self.shared.state().epoch
     }
 
     /// Returns the other nodes that are up.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use caskade_engine::slots::PARTITIONS;
+use tokio::sync::watch;
 
 use crate::cluster::absence::Absences;
 use crate::cluster::reassembly::FeedGaps;
@@ -39,6 +40,8 @@ pub(crate) struct Committed {
     generations: Box<[AtomicU64]>,
     /// Lower bound of these, which only tests raise.
     assumed_start: AtomicU64,
+    /// [`View::takes_part`] of the newest view.
+    pub(crate) takes_part: watch::Sender<Option<Incarnation>>,
 }
 
 impl Default for Committed {
@@ -56,6 +59,7 @@ impl Default for Committed {
         Self {
             generations: (0..PARTITIONS).map(|_| AtomicU64::new(0)).collect(),
             assumed_start: AtomicU64::new(0),
+            takes_part: watch::Sender::new(None),
             losses: fingerprint_of_losses(&view.state).into(),
             view: ArcSwap::from_pointee(view),
         }
@@ -77,7 +81,9 @@ impl Committed {
     pub(crate) fn replace(&self, view: View) {
         self.losses.store(fingerprint_of_losses(&view.state), Ordering::Release);
         self.note_generations(&view.state);
+        let takes_part: Option<Incarnation> = view.takes_part;
         self.view.store(Arc::new(view));
+        self.takes_part.send_if_modified(|former| std::mem::replace(former, takes_part) != takes_part);
     }
 
     fn note_generations(&self, state: &ClusterState) {

@@ -5,12 +5,16 @@ use std::collections::BTreeMap;
 use crate::config::Settings;
 use crate::documents::SharedSettings;
 use crate::frontend::context::Configured;
+use crate::id::Epoch;
 
 /// The values of CONFIG SET, the configuration as last applied, and the result of both.
 #[derive(Debug, Default)]
 pub(super) struct Tuned {
     /// Values by the names of their parameters.
     pub(super) by_client: BTreeMap<&'static str, String>,
+    /// The epochs in which this node learnt of the last CONFIG SET of the events, and of the last SCRIPT FLUSH.
+    pub(super) events_since: Epoch,
+    pub(super) scripts_since: Epoch,
     pub(super) configured: Configured,
     /// The content of the cluster's document in `configured`.
     pub(super) shared: SharedSettings,

@@ -2,8 +2,9 @@
 //! subscriptions, clients and `notify-keyspace-events`.
 //!
 //! A question is its kind and its arguments, as words. A node that is down or does not answer is left out;
-//! a change that a silent node may have missed ends with an error. A node answers an unknown question with no
-//! words, so the answer to each new one has at least one.
+//! a change that a silent node may have missed ends with an error, and a node that returns asks for those
+//! that it has missed. A node answers an unknown question with no words, so the answer to each new one has at
+//! least one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,23 +21,69 @@ use crate::documents::DocumentName;
 use crate::frontend::resp::parser::OwnedArgs;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::state::ServerState;
+use crate::id::Epoch;
 use crate::kv::parse_integer;
 use crate::script::Script;
 
 /// The parameter that CONFIG SET changes on all nodes.
 pub(super) const EVENTS: &str = "notify-keyspace-events";
 
-/// Lets this node answer the others, and takes on the events that clients have asked them for.
+/// Lets this node answer the others, and takes on their changes now and after each absence.
 pub(in crate::frontend::resp) fn answer(server: &Arc<ServerState>) {
     let (Some(front_ends), weak) = (server.keyspace.front_ends(), Arc::downgrade(server)) else { return };
     front_ends
         .answer_by(move |words| weak.upgrade().map(|server| answer_here(&server, words)).unwrap_or_default());
-    let (host, server) = (&server.host, Arc::clone(server));
-    host.spawn_here(async move {
-        if let Some(events) = ask_others(&server, vec!["events".into()]).await.into_iter().flatten().next() {
-            set_events_here(&server, &events, false);
+    let mut incarnations = front_ends.incarnations();
+    let weak = Arc::downgrade(server);
+    server.host.spawn_here(async move {
+        // The scripts of a node that starts are newer than any flush.
+        let mut may_have_missed: bool = false;
+        loop {
+            let has_roles: bool = incarnations.borrow_and_update().is_some();
+            let Some(server) = weak.upgrade() else { return };
+            take_on_events(&server).await;
+            take_on_flush(&server, may_have_missed).await;
+            drop(server);
+            may_have_missed |= has_roles;
+            if incarnations.changed().await.is_err() {
+                return;
+            }
         }
     });
+}
+
+fn epoch_in(word: Option<&Bytes>) -> Epoch {
+    word.and_then(|word| str::from_utf8(word).ok()?.parse().ok()).unwrap_or(0)
+}
+
+fn present_epoch(server: &ServerState) -> Epoch {
+    server.keyspace.front_ends().map_or(0, |front_ends| front_ends.epoch())
+}
+
+async fn take_on_events(server: &ServerState) {
+    let answers = ask_others(server, vec!["events".into()]).await;
+    let values = answers.iter().filter_map(|answer| Some((epoch_in(answer.get(1)), answer.first()?)));
+    if let Some((since, events)) = values.max() {
+        // A node of 0.5.0 names no epoch.
+        set_events_here(server, events, since, |own| own == 0 || own < since);
+    }
+}
+
+async fn take_on_flush(server: &ServerState, may_have_missed: bool) {
+    let answers = ask_others(server, vec!["forgotten".into()]).await;
+    let since: Epoch = answers.iter().map(|answer| epoch_in(answer.first())).max().unwrap_or(0);
+    let mut tuned = server.tuned.lock();
+    if tuned.scripts_since < since {
+        tuned.scripts_since = since;
+        if may_have_missed {
+            server.scripts.forget();
+        }
+    }
+}
+
+fn forget_here(server: &ServerState) {
+    server.tuned.lock().scripts_since = present_epoch(server);
+    server.scripts.forget();
 }
 
 fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
@@ -49,7 +96,8 @@ fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
     match (&kind[..], arguments) {
         (b"script", [sha]) => return Vec::from_iter(scripts.find(sha).map(|script| script.source)),
         (b"load", [source]) => drop(scripts.keep(source)),
-        (b"forget", []) => scripts.forget(),
+        (b"forget", []) => forget_here(server),
+        (b"forgotten", []) => return vec![server.tuned.lock().scripts_since.to_string().into()],
         (b"stop", []) => return vec![number(scripts.stop().into())],
         (b"channels", [pattern]) => return channels.names(false, pattern),
         (b"shardchannels", [pattern]) => return channels.names(true, pattern),
@@ -69,9 +117,11 @@ fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
             return Vec::from_iter(server.sentinel_port.get().map(|it| number((*it).into())));
         }
         (b"events", []) => {
-            return Vec::from_iter(server.tuned.lock().by_client.get(EVENTS).cloned().map(Bytes::from));
+            let tuned = server.tuned.lock();
+            let Some(events) = tuned.by_client.get(EVENTS) else { return Vec::new() };
+            return vec![events.clone().into(), tuned.events_since.to_string().into()];
         }
-        (b"events", [events]) => set_events_here(server, events, true),
+        (b"events", [events]) => set_events_here(server, events, present_epoch(server), |_| true),
         (b"reader", [host]) => server.referrals.note_reader(host),
         (b"connected", [host, age_ms, nodes @ ..]) => {
             let is_asked =
@@ -104,10 +154,12 @@ fn answer_client(server: &ServerState, subcommand: &[u8], words: &[Bytes]) -> Ve
     [count.to_string()].into_iter().chain(lines).map(Bytes::from).collect()
 }
 
-fn set_events_here(server: &ServerState, events: &[u8], replaces: bool) {
+/// Sets the events, if they replace those of the epoch that `replaces` gets.
+fn set_events_here(server: &ServerState, events: &[u8], since: Epoch, replaces: impl FnOnce(Epoch) -> bool) {
     let Some(Ok(value)) = Parameter::named(EVENTS).map(|parameter| parameter.read(events)) else { return };
     refresh(server, |tuned| {
-        if replaces || !tuned.by_client.contains_key(EVENTS) {
+        if replaces(tuned.events_since) {
+            tuned.events_since = since;
             tuned.by_client.insert(EVENTS, value);
         }
     });
@@ -170,7 +222,7 @@ pub(super) async fn load_script(server: &ServerState, source: Bytes) -> Result<(
 }
 
 pub(super) async fn forget_scripts(server: &ServerState) -> Result<(), Refusal> {
-    server.scripts.forget();
+    forget_here(server);
     tell_others(server, vec!["forget".into()]).await
 }
 
@@ -242,5 +294,6 @@ pub(super) async fn select(server: &ServerState, words: Vec<Bytes>, names_one: b
 
 /// Lets the other nodes notify these events, too.
 pub(super) async fn set_events(server: &ServerState, events: String) -> Result<(), Refusal> {
+    server.tuned.lock().events_since = present_epoch(server);
     tell_others(server, vec!["events".into(), events.into()]).await
 }
