@@ -2,14 +2,13 @@
 //! report. The coordinator commits them, because the ring balances these databases by their size.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use caskade_engine::spaces::{Database, Space, home_of};
 
 use super::Member;
 use crate::api::KeptTogether;
 use crate::cluster::report::HomeSize;
-use crate::cluster::state::ClusterState;
+use crate::cluster::state::{Change, ClusterState};
 use crate::id::{NodeId, Partition};
 
 impl Member {
@@ -54,26 +53,16 @@ impl Member {
         self.databases_together().into_iter().map(describe).collect()
     }
 
-    /// Proposes to record the homes, if this node is the coordinator and that is due. Each report repeats it.
-    pub(super) fn weigh_homes(&self) {
-        // Before its first lease, a node may not have adopted the numbering.
-        if !self.control.is_coordinator() || !self.is_serving() {
-            return;
-        }
-        let state = self.plane.state();
+    /// Returns the change that records the homes, if that is due. Before its first lease, a node may not have
+    /// adopted the numbering, and must not ask.
+    pub(super) fn weighing_due(&self, state: &ClusterState) -> Option<Change> {
         let mut present = BTreeMap::<Partition, Option<u64>>::new();
         for (_, stored) in self.databases_together() {
-            let (_, size) = self.reported_home(&state, stored);
+            let (_, size) = self.reported_home(state, stored);
             // Databases 0 and 1023 share their home.
             let sum = present.entry(home_of(stored)).or_insert(Some(0));
             *sum = sum.zip(size).map(|(sum, size)| sum.saturating_add(size.bytes));
         }
-        let Some(change) = state.weighing_due(&present) else { return };
-        let control = Arc::clone(&self.control);
-        self.host.spawn(async move {
-            if let Err(error) = control.propose_here(vec![change]).await {
-                tracing::debug!(%error, "could not record the sizes of the databases; this node retries");
-            }
-        });
+        state.weighing_due(&present)
     }
 }

@@ -17,6 +17,7 @@ use crate::api::NodeRow;
 use crate::api::pacer::load_of;
 use crate::cluster::report::{HomeSize, NodeReport, REPORT_BYTES_MAX};
 use crate::cluster::starts::Mark;
+use crate::cluster::state::Announcement;
 use crate::disk::DiskState;
 use crate::frontend::stats::Snapshot;
 use crate::id::NodeId;
@@ -39,31 +40,37 @@ pub(crate) struct Heard {
     pub(crate) at_ms: u64,
     pub(crate) report: NodeReport,
     homes: Vec<HomeSize>,
+    /// The id of the boot of the sender's machine.
+    boot: Option<u64>,
 }
 
 /// Decodes a report and what follows it: from version 2 on the mark of the sender's directory, and from
 /// version 4 on the sizes of the homes that the sender leads, if there are any. From version 5 on they are
 /// always there, and so are its pressure and the number of its keys. Version 6 adds the uses of its memory,
-/// and its `min_replicas_to_write`.
-fn decode(data: &[u8]) -> Result<(NodeReport, Option<u64>, Vec<HomeSize>), wire::WireError> {
+/// and its `min_replicas_to_write`; version 7 the id of its boot.
+fn decode(data: &[u8], at_ms: u64) -> Result<(Heard, Option<u64>), wire::WireError> {
     let (mut report, used) = wire::decode_first::<NodeReport, REPORT_BYTES_MAX>(data)?;
     let rest = data.get(used..).unwrap_or_default();
     if rest.is_empty() {
-        return Ok((report, None, Vec::new()));
+        return Ok((Heard { at_ms, report, homes: Vec::new(), boot: None }, None));
     }
     if let Ok(((mark, homes, pressure, keys), used)) = wire::decode_first::<_, REPORT_BYTES_MAX>(rest) {
-        let added = rest.get(used..).filter(|added| !added.is_empty());
-        let added = added.map(wire::decode::<(_, _), REPORT_BYTES_MAX>).transpose()?;
-        (report.row.memory_uses, report.row.followers_min) = added.unzip();
+        let mut boot: Option<u64> = None;
+        if let Some(rest) = rest.get(used..).filter(|rest| !rest.is_empty()) {
+            let (added, used) = wire::decode_first::<(_, _), REPORT_BYTES_MAX>(rest)?;
+            (report.row.memory_uses, report.row.followers_min) = Some(added).unzip();
+            let rest = rest.get(used..).filter(|rest| !rest.is_empty());
+            boot = rest.map(wire::decode::<u64, REPORT_BYTES_MAX>).transpose()?;
+        }
         report.row.pressure = pressure;
         report.row.keys = keys;
-        return Ok((report, Some(mark), homes));
+        return Ok((Heard { at_ms, report, homes, boot }, Some(mark)));
     }
     let (mark, homes) = match wire::decode::<u64, REPORT_BYTES_MAX>(rest) {
         Ok(mark) => (mark, Vec::new()),
         Err(_) => wire::decode::<(u64, Vec<HomeSize>), REPORT_BYTES_MAX>(rest)?,
     };
-    Ok((report, Some(mark), homes))
+    Ok((Heard { at_ms, report, homes, boot: None }, Some(mark)))
 }
 
 /// The last report of every node.
@@ -72,19 +79,28 @@ pub(super) struct Reports(Mutex<HashMap<NodeId, Heard>>);
 
 impl Reports {
     /// Stores a report unless one of a newer incarnation is stored.
-    fn note(&self, report: NodeReport, homes: Vec<HomeSize>, now_ms: u64) {
+    fn note(&self, new: Heard) {
         let mut heard = self.0.lock();
-        let node = report.announcement.node;
+        let node = new.report.announcement.node;
         let known = heard.get(&node).map(|heard| heard.report.announcement.incarnation);
-        let stale = known.is_some_and(|known| known > report.announcement.incarnation);
+        let stale = known.is_some_and(|known| known > new.report.announcement.incarnation);
         if !stale && (known.is_some() || heard.len() < HEARD_MAX) {
-            heard.insert(node, Heard { at_ms: now_ms, report, homes });
+            heard.insert(node, new);
         }
     }
 
     /// Returns the figures of a node's last report.
     pub(super) fn row_of(&self, node: NodeId) -> Option<NodeRow> {
         self.0.lock().get(&node).map(|heard| heard.report.row.clone())
+    }
+
+    /// Returns the id of the boot in which this incarnation of a node runs.
+    fn boot_of(&self, announced: &Announcement) -> Option<u64> {
+        let heard = self.0.lock();
+        heard
+            .get(&announced.node)
+            .filter(|it| it.report.announcement.incarnation == announced.incarnation)?
+            .boot
     }
 
     /// Returns the size of a stored database in a node's last report.
@@ -144,6 +160,7 @@ impl Member {
     /// Publishes a report every second and immediately after a change; less often in a large cluster.
     pub(crate) async fn run_reports(self: Arc<Self>) {
         let mut states = self.topology.watch();
+        let own_boot: u64 = self.host.boot();
         let mut previous = (self.host.monotonic_ms(), self.stats.snapshot());
         for number in 0.. {
             // Do not mark the state as seen here: a state that arrived during the last report must be
@@ -180,11 +197,13 @@ impl Member {
             let report = self.report(row);
             let homes = self.measure_homes();
             let tells_homes = !homes.is_empty() && self.plane.state().uses_protocol_4();
+            let boot: Option<u64> = self.plane.state().uses_protocol_7().then_some(own_boot);
             self.peers.publish(match self.mark_to_report(report.announcement.incarnation) {
                 Some(mark) if self.plane.state().uses_protocol_6() => {
                     let row = &report.row;
                     let added = (row.memory_uses.unwrap_or_default(), row.followers_min.unwrap_or(0));
-                    wire::encode(&(&report, mark, &homes, row.pressure, row.keys, added))
+                    let fields = (&report, mark, &homes, row.pressure, row.keys, added);
+                    boot.map_or_else(|| wire::encode(&fields), |boot| wire::encode(&(&fields, boot)))
                 }
                 Some(mark) if self.plane.state().uses_protocol_5() => {
                     wire::encode(&(&report, mark, &homes, report.row.pressure, report.row.keys))
@@ -194,8 +213,25 @@ impl Member {
                 None => wire::encode(&report),
             });
             self.note_clock(self.id, report.row.clock_offset_ms);
-            self.reports.note(report, homes, self.host.monotonic_ms());
-            self.weigh_homes();
+            self.reports.note(Heard { at_ms: self.host.monotonic_ms(), report, homes, boot });
+            if self.control.is_coordinator() && self.is_serving() {
+                self.record_reported();
+            }
+        }
+    }
+
+    /// Proposes to record what the ring needs of the reports, if that is due. Each report repeats it.
+    fn record_reported(&self) {
+        let state = self.plane.state();
+        for change in
+            self.weighing_due(&state).into_iter().chain(state.kernels_due(|it| self.reports.boot_of(it)))
+        {
+            let control = Arc::clone(&self.control);
+            self.host.spawn(async move {
+                if let Err(error) = control.propose_here(vec![change]).await {
+                    tracing::debug!(%error, "could not record the sizes or the machines; this node retries");
+                }
+            });
         }
     }
 
@@ -212,10 +248,11 @@ impl Member {
 
     /// Handles a report that a peer published.
     pub(crate) fn on_report(&self, from: NodeId, data: &[u8]) {
-        let (report, mark, homes) = match decode(data) {
+        let (heard, mark) = match decode(data, self.host.monotonic_ms()) {
             Ok(decoded) => decoded,
             Err(error) => return self.control.note_refused(Refused::Message, from, &error),
         };
+        let report = &heard.report;
         let announced = &report.announcement;
         if report.cluster_id != self.cluster_id {
             let why = format_args!("a report of cluster {}", report.cluster_id);
@@ -250,7 +287,7 @@ impl Member {
         if let Some(disk) = DiskState::from_word(&report.row.disk_state) {
             self.plane.disks().note(from, disk);
         }
-        self.reports.note(report, homes, self.host.monotonic_ms());
+        self.reports.note(heard);
     }
 }
 
@@ -279,7 +316,7 @@ mod tests {
                 row: NodeRow { ops_per_s, latency_p99_us, ..NodeRow::default() },
                 tasks: Vec::new(),
             };
-            reports.note(report, Vec::new(), at_ms);
+            reports.note(Heard { at_ms, report, homes: Vec::new(), boot: None });
         }
         let load = |own, now_ms| reports.load(samples::node(1), own, now_ms);
         assert_eq!(load((0, 0), 5000), (400, 2000), "its own report and an old one do not count");

@@ -73,7 +73,7 @@ pub struct Clocks {
     pub drift_ppm: i64,
     /// Reading of the monotonic clock at the beginning, in milliseconds.
     pub offset_ms: u64,
-    /// Number of times the machine was switched on.
+    /// Id of the boot, which no other machine has.
     pub boot: u64,
     /// Error of the wall clock beside its drift, in milliseconds.
     wall_skew_ms: Arc<AtomicI64>,
@@ -93,7 +93,7 @@ impl Clocks {
         Self {
             drift_ppm,
             offset_ms: rng.random_range(1_000..1_000_000),
-            boot: 1,
+            boot: ((node as u64) << 32) + 1,
             wall_skew_ms,
             before: (0, 0),
         }

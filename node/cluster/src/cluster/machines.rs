@@ -1,19 +1,25 @@
 //! Keeps the copies of a partition on different machines where zones do not, from peer protocol 7 on.
 //!
-//! A *machine* is known by the hosts of the peer addresses that its nodes announce. It counts as the zone of
-//! these nodes, unless their own zones divide the cluster. Invariant: a cluster on one machine, or with one
-//! node on each, is placed by its zones and weights alone. Deterministic.
+//! A *machine* is known by the hosts of the peer addresses that its nodes announce, and by the kernel that
+//! its containers share. It counts as the zone of these nodes, unless their own zones divide the cluster.
+//! Invariant: a cluster on one machine, or with one node on each, is placed by its zones and weights alone.
+//! Deterministic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bugs::ClusterBug;
 use super::operations::AdminOperation;
+use super::parts::{KERNELS, text_of};
 use super::ring::{RingMember, spread_over_zones};
 use super::state::{Announcement, Change, ClusterState, Member};
+use crate::documents::DocumentName;
 use crate::id::{NodeId, Partition};
 
 /// The machine of each member, named by its hosts. Empty if machines do not matter for the placement.
 pub(super) type Machines = BTreeMap<NodeId, String>;
+
+/// The members that share a kernel. Each set has at least two.
+type Kernels = BTreeSet<BTreeSet<NodeId>>;
 
 fn hosts(announcement: &Announcement) -> BTreeSet<&str> {
     announcement.peer_addrs.iter().filter_map(|addr| addr.split('/').nth(2)).collect()
@@ -37,11 +43,45 @@ impl ClusterState {
             let name: String = Vec::from_iter(smallest.iter().copied()).join(",");
             (*node, if name.is_empty() { node.short() } else { name })
         };
-        let machines: Machines = self.members.iter().map(machine_of).collect();
+        let mut machines: Machines = self.members.iter().map(machine_of).collect();
+        // By name, so that a node which has joined since then stays with those of its address.
+        let mut joined: BTreeMap<String, String> = BTreeMap::new();
+        for nodes in self.part::<Kernels>(KERNELS, None) {
+            let names: Vec<&String> = nodes.iter().filter_map(|node| machines.get(node)).collect();
+            joined.extend(names.iter().map(|name| (String::clone(name), names[0].clone())));
+        }
+        for name in machines.values_mut() {
+            joined.get(name).into_iter().for_each(|first| name.clone_from(first));
+        }
         let of_data: BTreeSet<&String> =
             machines.iter().filter(|(node, _)| self.holds_data(**node)).map(|(_, it)| it).collect();
         let is_shared: bool = BTreeSet::from_iter(machines.values()).len() < machines.len();
         if of_data.len() > 1 && is_shared { machines } else { Machines::new() }
+    }
+
+    /// Returns the change that records which members share a kernel, if that differs. `boot_of` returns the
+    /// id of the boot in which an incarnation of a member runs.
+    ///
+    /// A reboot changes that id, so ids are compared only while all members are up. If all are equal, the
+    /// addresses alone decide: such a cluster is a trial, and its addresses stand for machines.
+    #[doc(hidden)]
+    pub fn kernels_due(&self, boot_of: impl Fn(&Announcement) -> Option<u64>) -> Option<Change> {
+        let mut by_boot: BTreeMap<u64, BTreeSet<NodeId>> = BTreeMap::new();
+        for (node, member) in self.members.iter() {
+            let boot: u64 = boot_of(&member.announcement).filter(|_| self.is_up(*node))?;
+            by_boot.entry(boot).or_default().insert(*node);
+        }
+        // The boot of a system without such an id.
+        by_boot.remove(&0);
+        let kernels: Kernels =
+            by_boot.into_values().filter(|nodes| (2..self.members.len()).contains(&nodes.len())).collect();
+        let name = DocumentName::Part { number: KERNELS, node: None };
+        let replaces = self.documents.get(&name).map_or(0, |document| document.since);
+        (kernels != self.part::<Kernels>(KERNELS, None)).then(|| Change::WriteDocument {
+            name,
+            replaces,
+            text: text_of(&kernels),
+        })
     }
 
     /// Returns the number of the followers on the primary's machine, if a stand-in has put them there. They

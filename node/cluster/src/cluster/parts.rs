@@ -44,6 +44,8 @@ pub(super) const AWAITED: u16 = 14;
 pub(super) const CORRECTION: u16 = 15;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
 // `DocumentName::LIMITS` has number 17.
+/// Number of the members that run on one kernel.
+pub(super) const KERNELS: u16 = 18;
 
 /// Returns the text of a part with this value.
 pub(super) fn text_of<T: Serialize>(value: &T) -> Bytes {

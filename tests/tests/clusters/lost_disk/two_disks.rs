@@ -1,9 +1,12 @@
 //! With the default settings, an acknowledged write is on two disks of two machines.
 
 use std::collections::HashMap;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Result, ensure};
-use caskade_tests::{Builder, Cluster, Node, eventually, with_cluster, with_prepared};
+use caskade_tests::tools::{self, Tool};
+use caskade_tests::{Builder, Cluster, Node, binary, eventually, with_cluster, with_prepared};
 use redis::cmd;
 
 use super::{LIMIT, SOON, Written, caskctl, lose_disk, start};
@@ -176,4 +179,49 @@ fn nodes_of_one_machine_refuse_writes_while_the_only_other_machine_is_down() {
         written.change(cluster).await?;
         written.check(cluster).await
     });
+}
+
+/// Gives each node an address of its own, and each two nodes the id of one boot.
+fn containers_on_two_machines(cluster: &mut Cluster) -> Result<()> {
+    let unshare = Tool::find("unshare")?;
+    let mount = Tool::find("mount")?;
+    let folder = cluster.secret_file().with_file_name("machines");
+    std::fs::create_dir(&folder)?;
+    for (node, place) in cluster.nodes_mut().iter_mut().zip(0..) {
+        let boot = folder.join(format!("boot-{}", place / 2));
+        std::fs::write(&boot, format!("{}\n", place / 2))?;
+        let script = folder.join(format!("caskd-{place}"));
+        let inner = r#""$0" --bind "$1" /proc/sys/kernel/random/boot_id && shift && exec "$@""#;
+        let words = [mount.path(), &boot, &binary("caskd")?].map(|path| format!("'{}'", path.display()));
+        let line = format!("'{}' --mount /bin/sh -c '{inner}' {}", unshare.path().display(), words.join(" "));
+        std::fs::write(&script, format!("#!/bin/sh\nexec {line} \"$@\"\n"))?;
+        std::fs::set_permissions(&script, Permissions::from_mode(0o700))?;
+        node.set_caskd(Some(Tool::find(&script.to_string_lossy())?));
+        node.set_host([127, 84, 0, 1 + place].into());
+    }
+    let first = cluster.node(0)?.peer_addr();
+    cluster.nodes_mut().iter_mut().skip(1).for_each(|node| node.set_bootstrap(Some(first.clone())));
+    Ok(())
+}
+
+#[test]
+fn containers_of_one_host_hold_no_two_copies_of_a_key() -> Result<()> {
+    let Some(mut unshare) = tools::optional(tools::command("unshare"))? else { return Ok(()) };
+    if !unshare.args(["--mount", "/bin/sh", "-c", ":"]).output()?.status.success() {
+        tools::skip("this user may not make a mount namespace, which stands for another machine");
+        return Ok(());
+    }
+    with_prepared(Builder::new(4), LIMIT, containers_on_two_machines, async |cluster| {
+        let ids = cluster.ids().await?;
+        let machine_of = |id: &String| ids.iter().position(|it| it == id).map(|place| place / 2);
+        eventually("copies are on different machines", 2 * SOON, async || {
+            let ring = cluster.ring(0).await?;
+            let machine = |at: usize| machine_of(&ring.shares[at].id);
+            ensure!(ring.partitions.iter().all(|it| machine(it.target[0]) != machine(it.target[1])));
+            Ok(())
+        })
+        .await?;
+        cluster.wait_converged(SOON).await.map(drop)
+    });
+    Ok(())
 }

@@ -87,3 +87,23 @@ fn witness_on_a_third_machine_stands_in_beside_the_nodes_of_the_last_one() {
     let state = after(&cluster_on(&[0, 1, 1], 2, 7), [Change::Register(witness)]);
     assert_eq!(without(&without(&state, 3), 4).replicas_on(node(5)).count(), 1024);
 }
+
+#[test]
+fn containers_of_one_kernel_are_one_machine_also_while_one_is_down() {
+    let apart = cluster_on(&[1, 2, 3], 2, 7);
+    let due = |state: &ClusterState, boots: [u64; 4]| {
+        state.kernels_due(|it| (1..=4).position(|number| node(number) == it.node).map(|place| boots[place]))
+    };
+    for boots in [[5, 6, 7, 8], [5, 5, 5, 5], [0, 0, 7, 8]] {
+        assert_eq!(due(&apart, boots), None, "{boots:?}");
+    }
+    assert_eq!(apart.kernels_due(|it| (it.node != node(4)).then_some(5)), None, "a boot is unknown");
+    let joined = after(&apart, due(&apart, [5, 5, 7, 7]));
+    let machines = joined.machines();
+    assert!(machines[&node(1)] == machines[&node(2)] && machines[&node(2)] != machines[&node(3)]);
+    assert!(joined.sharing_a_machine() > 0);
+    assert_eq!(after(&joined, joined.spreading_due()).sharing_a_machine(), 0);
+    assert_eq!(due(&joined, [9, 9, 7, 7]), None, "a reboot");
+    assert_eq!(due(&without(&joined, 2), [9, 5, 7, 7]), None, "one container has not started again");
+    assert!(after(&joined, due(&joined, [5, 6, 7, 8])).machines().is_empty(), "the containers have moved");
+}
