@@ -515,6 +515,9 @@ pub(super) enum BulkAction {
     Former { up_to: u64, positions: Vec<u64> },
     /// Asks for the room of a new copy; answered by `Stored` or `NoRoom`. Protocol 5.
     Reserve { bytes: u64, records: u64 },
+    /// Asks an unmerged copy for the highest version that its side's primaries after this term began with.
+    /// Protocol 7.
+    ContinuedFrom(Term),
 }
 
 /// A step by which a replica inherits the history of its primary: see [`caskade_engine::inheritance`].
@@ -616,6 +619,8 @@ pub(super) enum BulkAnswer {
         shared: u64,
     },
     NoRoom,
+    /// To [`BulkAction::ContinuedFrom`]: that version; `u64::MAX` if the copy knows of no failover.
+    ContinuedFrom(u64),
 }
 
 /// A reader's request for the changes of one partition.

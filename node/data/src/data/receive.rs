@@ -212,6 +212,9 @@ impl Cells {
             BulkAction::Reserve { bytes, records } => {
                 reply.send(wire::encode(&self.shared.reserve_copy(partition, bytes, records)).into())
             }
+            BulkAction::ContinuedFrom(term) => {
+                reply.send(wire::encode(&self.shared.continued_from(partition, term)).into());
+            }
             BulkAction::Forgotten => reply.send(wire::encode(&self.shared.forgotten(partition)).into()),
             BulkAction::Inherit(step) => look_back.inherit(partition, step, reply),
         }

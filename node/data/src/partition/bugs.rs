@@ -84,5 +84,7 @@ caskade_engine::planted_bugs! {
         RestartForgetsWholeState,
         /// R19: a give-up takes the deletion of a renamed collection, but not its new head.
         TakesHalfOfRenaming,
+        /// R32: a pop that only the base of a takeover has returns its element to the merged collection.
+        StrayPopReturns,
     }
 }

@@ -9,7 +9,7 @@ use super::transfer::{CopyError, Transfer, Transfers, unexpected};
 use crate::cluster::state::{OlderGeneration, StoreCondition};
 use crate::data::message::{BulkAction, BulkAnswer};
 use crate::data::shared::Shared;
-use crate::id::Partition;
+use crate::id::{Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{SEQUENCE_MAX, version};
 use crate::recovery::TombstoneHorizon;
@@ -59,6 +59,20 @@ impl Shared {
             own,
             shared: own.min(version(common, SEQUENCE_MAX)).min(copy.continued_from(common)),
         })
+    }
+
+    /// Returns the version up to which this primary has had every record of a term, although its directory
+    /// went back. An awaited copy may have been outdated, so that its keys' tombstones are gone.
+    pub(super) fn forgotten_after_restore(&self, partition: Partition, term: Term) -> u64 {
+        let highest: u64 = self.state().continued_from(partition, term);
+        if highest == u64::MAX { 0 } else { highest.min(self.engine.collected(partition)) }
+    }
+
+    /// Answers [`BulkAction::ContinuedFrom`].
+    pub(in crate::data) fn continued_from(&self, partition: Partition, term: Term) -> BulkAnswer {
+        let state = self.state();
+        let kept = self.standing.as_ref().and_then(|it| it.continuation(&state, self.node, partition));
+        BulkAnswer::ContinuedFrom(kept.map_or(u64::MAX, |(copy, _)| copy.continued_from(term)))
     }
 
     /// Returns the version up to which this primary has had every record of a copy that a takeover gave up.

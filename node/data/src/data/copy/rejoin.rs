@@ -49,7 +49,7 @@ use crate::id::{NodeId, Partition, Term};
 use crate::mutation::{Mutation, planted};
 use crate::partition::{
     Doubt, Origin, PrimaryEvent, is_journal, is_slot, journal_key, keys_of_paged_shares, keys_of_shares,
-    keys_of_staged_shares, locked_keys, record, united, version, without_writes,
+    keys_of_staged_shares, locked_keys, record, term_of, united, version, without_writes,
 };
 use crate::recovery::{LocalKey, MergeRule, MergeVerdict, RecordVersion, TombstoneHorizon, head_of};
 
@@ -122,6 +122,8 @@ struct Merge {
     inherited: BTreeMap<Bytes, Origin>,
     /// The version up to which a record was deleted if this node lacks it.
     forgotten_here: u64,
+    /// Whether the partition waits for this copy, because a directory went back.
+    is_awaited: bool,
     /// Whether a further copy may follow.
     needs_origins: bool,
     pops: OpenPops,
@@ -190,7 +192,7 @@ impl Rejoiner {
         let outlived = inherited.iter().filter(|(_, origin)| forgotten.deletes(0, Some(**origin)));
         let mut outlived = BTreeMap::from_iter(outlived.map(|(key, _)| (position_of(key), key.clone())));
         let mut deleted = Vec::new();
-        let mut pops = OpenPops::default();
+        let mut pops = OpenPops::begin(&self.transfers, partition).await;
         while let Some(stretch) = listing.next().await? {
             pops.fetch_settled(&self.transfers, transfer, &stretch, version(first_own, 0)).await?;
             let Stretch { mut mine, theirs } = stretch;
@@ -201,19 +203,20 @@ impl Rejoiner {
             let [mine, theirs] = Stretch { mine, theirs }.listed();
             positions.extend(rule.unseen(&mine, &theirs).iter().map(|position| position.0));
         }
+        pops.find_strays(&self.transfers, transfer).await?;
         positions.retain(|position| *position != of_journal || !has_journal);
         // The journal comes first, because its votes supersede the records of their keys.
         let positions: Vec<u64> =
             has_journal.then_some(of_journal).into_iter().chain(scattered(&positions)).collect();
         let (work, keys) = (Work::Rejoin(node), positions.len() as u64);
         self.tasks.add_work(work, "rejoin", "data of an older generation", keys, 0);
-        let forgotten_here = self.shared.forgotten_before(partition, unmerged);
         let mut merge = Merge {
             transfer,
             rule,
             open: self.keys_of_older_shares(transfer),
             inherited,
-            forgotten_here,
+            forgotten_here: self.shared.forgotten_before(partition, unmerged),
+            is_awaited: self.shared.state().awaited().get(&partition).is_some_and(|it| it.contains(&node)),
             needs_origins: self.origins.are_needed(transfer),
             pops,
         };
@@ -305,7 +308,7 @@ impl Rejoiner {
         theirs: &Record,
     ) -> Result<(), CopyError> {
         if !records.is_empty() {
-            merge.pops.reopen(&self.transfers, primary, &theirs.key)?;
+            merge.pops.replace(&self.transfers, primary, theirs)?;
         }
         if merge.needs_origins {
             self.origins.add(primary, merge.transfer.partition, &mut records, theirs)?;
@@ -326,11 +329,17 @@ impl Rejoiner {
         let partition = merge.transfer.partition;
         let newest = self.transfers.newest_record(primary, &theirs.key)?;
         let here = newest.as_ref().map_or(0, |record| record.version);
+        let forgotten_here: u64 = match merge.is_awaited && newest.is_none() {
+            true => self.shared.forgotten_after_restore(partition, term_of(theirs.version)),
+            false => 0,
+        };
         let local = LocalKey {
             newest,
             origin: self.origins.of(primary, partition, &theirs.key, here)?,
             open_write: merge.inherited.get(&theirs.key).copied(),
-            deleted_up_to: merge.forgotten_here.max(self.origins.forgotten(primary, partition)?),
+            deleted_up_to: forgotten_here
+                .max(merge.forgotten_here)
+                .max(self.origins.forgotten(primary, partition)?),
         };
         let verdict = merge.rule.judge(&local, theirs);
         if verdict == MergeVerdict::Leave && local.needs_origin_of(theirs) {
