@@ -18,5 +18,7 @@ caskade_engine::planted_bugs! {
         OlderCopyServes,
         /// Absolute times do not follow the wall clocks when most of them were set.
         ClocksStayUncorrected,
+        /// R17: a copy that was rebuilt from an older directory replaces the one that has the newer writes.
+        OlderCopyReplacesNewer,
     }
 }

@@ -7,10 +7,12 @@
 //! empties it (rule R16). So the old records are never merged, and are not dropped while they may be the last
 //! ones: a give-up can still promote them.
 //!
-//! An unmerged copy never becomes outdated, because it may hold the only copy of an acknowledged write.
+//! An unmerged copy never becomes outdated, because it may hold the only copy of an acknowledged write. For
+//! the same reason a copy is recalled if its replacement was made from a directory that had gone back.
 
 use std::sync::Arc;
 
+use super::bugs::ClusterBug;
 use super::state::{ClusterState, PartitionState, Rejected, Replica, ReplicaRole};
 use crate::id::{Epoch, Incarnation, NodeId, Partition};
 
@@ -84,6 +86,18 @@ impl ClusterState {
             }
         }
         Ok(())
+    }
+
+    /// Lets the outdated copies of these partitions count again. Their nodes keep the records for as long as
+    /// the copies are [awaited](super::awaited).
+    pub(super) fn recall_outdated(&mut self, partitions: &[Partition], epoch: Epoch) {
+        if !self.uses_protocol_7() || ClusterBug::OlderCopyReplacesNewer.is_planted() {
+            return;
+        }
+        for partition in partitions {
+            let Ok(entry) = self.partition_mut(*partition) else { continue };
+            entry.replicas.iter_mut().filter(|it| it.is_outdated()).for_each(|it| it.syncing_since = epoch);
+        }
     }
 
     /// Releases the stand-ins that further absences have left in partitions with an outdated copy. Otherwise

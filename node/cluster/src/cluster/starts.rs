@@ -118,6 +118,7 @@ impl ClusterState {
         let start =
             start.ok_or_else(|| format!("node {} has no such start, or it is known", self.name_of(node)))?;
         start.went_back = Some(epoch);
+        self.recall_outdated(&start.trusted, epoch);
         self.distrust(node, &start.trusted, epoch);
         self.set_part(STARTS, Some(node), &starts, epoch);
         Ok(())

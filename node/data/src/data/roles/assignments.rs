@@ -123,13 +123,18 @@ impl Roles {
     ) -> Option<BTreeSet<Partition>> {
         let mut epochs = self.assignments.epochs.lock();
         let registered_in = state.member(self.shared.node).map_or(0, |member| member.since);
+        let awaited = state.awaited();
         let assigned = |partition: Partition| {
             let replica = state.partitions.get(usize::from(partition))?.replica(self.shared.node)?;
             let Replica { role, assigned, syncing_since, .. } = *replica;
+            let kept = Assigned { role: ReplicaRole::InSync, epoch: assigned, at_once: false };
             if replica.is_outdated() {
                 // Its records stay until a primary resumes it, because they may be the last ones.
-                let kept = Assigned { role: ReplicaRole::InSync, epoch: assigned, at_once: false };
                 return planted(Mutation::KeepRebuiltCopy).then_some(kept);
+            }
+            // It may have been outdated, and then has the records of its former assignment.
+            if awaited.get(&partition).is_some_and(|nodes| nodes.contains(&self.shared.node)) {
+                return Some(kept);
             }
             let at_once = assigned == syncing_since && registered_in < assigned;
             Some(Assigned { role, epoch: assigned, at_once })
