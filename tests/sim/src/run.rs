@@ -33,6 +33,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 pub(crate) use self::mishaps::start_copy;
+pub(crate) use self::older_base::{RECEIPT_MS, take_over};
 pub use self::report::{Failed, Report};
 use crate::FormerBug;
 use crate::clients::{Clients, halves, is_pair, partitions};

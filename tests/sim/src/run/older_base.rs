@@ -26,7 +26,7 @@ const PLAIN_WORLDS: u64 = 20;
 /// Time in which a dead node is declared down, or a started one serves, in milliseconds.
 const CHANGE_MS: u64 = 5_000;
 /// Time in which the receipt of a pop expires, in milliseconds.
-const RECEIPT_MS: u64 = 25_000;
+pub(crate) const RECEIPT_MS: u64 = 25_000;
 
 /// Runs one seed.
 pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Failed> {
@@ -152,7 +152,8 @@ async fn returned_pops(ledger: &Ledger, rng: &mut StdRng, is_late: bool) -> Resu
     world.lock().crash(third, true);
     world.lock().start(base);
     take_over(world, base).await?;
-    pass(world, RECEIPT_MS).await?;
+    // The others return before, while or after the base returns the jobs.
+    pass(world, if rng.random() { RECEIPT_MS } else { rng.random_range(0..RECEIPT_MS) }).await?;
     ledger.recover(&mut []).await?;
     pass(world, RECEIPT_MS).await?;
     queues.check(rng).await?;
@@ -225,7 +226,7 @@ async fn change_and_forget(ledger: &Ledger, node: usize) -> Result<(), String> {
     Err("the tombstones stay".to_owned())
 }
 
-async fn take_over(world: &Arc<Mutex<World>>, node: usize) -> Result<(), String> {
+pub(crate) async fn take_over(world: &Arc<Mutex<World>>, node: usize) -> Result<(), String> {
     for _ in 0..10 {
         world.lock().take_over(node);
         pass(world, 1_500).await?;

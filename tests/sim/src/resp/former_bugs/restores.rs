@@ -1,9 +1,10 @@
-//! Scenes in which a node starts from an older copy of its directory.
+//! Scenes in which a node starts from an older copy of its directory, or takes over with an older state.
 
 use std::time::Duration;
 
 use caskade_engine::SyncPolicy;
 use caskade_engine::slots::partition_of;
+use caskade_node::cluster::state::Change;
 use caskade_node::config::Settings;
 use rand::rngs::StdRng;
 
@@ -11,7 +12,7 @@ use super::cluster::{SceneCluster, Traces, sleep_ms};
 use crate::faults::Fault;
 use crate::resp::reply::Reply;
 use crate::resp::stage::demand;
-use crate::run::start_copy;
+use crate::run::{HEAL_MAX, RECEIPT_MS, start_copy, take_over, wait_healed};
 
 /// Time in which the other nodes learn that a directory has changed, in milliseconds.
 const REPORTED_MS: u64 = 4_000;
@@ -133,4 +134,77 @@ pub(super) async fn last_copy_goes_back_while_a_node_is_down(
     demand(found.texts() == [acknowledged.to_string()], || {
         format!("{acknowledged} acknowledged increments leave {found:?}")
     })
+}
+
+pub(super) async fn restore_is_noticed_after_a_rebuild(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let entry = cluster.coordinator();
+    let (tag, [restored, absent]) = cluster.key_beside_coordinator();
+    let [changed, added, deleted, fresh] =
+        ["changed", "added", "deleted", "fresh"].map(|it| format!("{{{tag}}}{it}"));
+    cluster.ask(entry, &format!("SET {changed} old; SET {deleted} old")).await?;
+    sleep_ms(REPORTED_MS).await;
+    let copy = cluster.world().copy_directory(restored);
+    cluster.ask(entry, &format!("SET {changed} new; SET {added} new")).await?;
+    sleep_ms(REPORTED_MS).await;
+
+    // Only the absent node then knows the last mark of the restored one.
+    cluster.plane(entry)?.engine().write_metadata("marks", b"damaged").map_err(|error| error.to_string())?;
+    cluster.apply(&[entry, restored, absent].map(Fault::Kill));
+    cluster.world().restore_directory(restored, copy);
+    cluster.apply(&[entry, restored].map(Fault::Restart));
+    cluster.until_served_without(absent).await?;
+    let node = cluster.id(absent);
+    cluster
+        .world()
+        .operate("the copies are to be rebuilt", |of| Change::Rebuild { node, incarnation: of(absent) });
+    cluster.until_committed("the copies are rebuilt", |state| state.can_outdate(node)).await?;
+    sleep_ms(REPORTED_MS).await;
+    cluster
+        .world()
+        .operate("the copies are replaced", |of| Change::Outdate { node, incarnation: of(absent) });
+    cluster.ask(entry, &format!("SET {fresh} new; DEL {deleted}")).await?;
+    let partition = partition_of(tag.as_bytes());
+    for node in [entry, restored] {
+        let store = cluster.plane(node)?.engine().clone();
+        store.mark_clean(partition, store.partition_stats(partition).highest_version);
+        cluster
+            .until("the tombstone is gone", || store.merge().is_ok() && store.collected(partition) > 0)
+            .await?;
+    }
+    sleep_ms(REPORTED_MS).await;
+
+    wait_healed(&cluster.site.world, &mut [], HEAL_MAX).await?;
+    let found = cluster.ask(entry, &format!("MGET {changed} {added} {fresh}")).await?;
+    demand(found.texts() == ["new"; 3], || format!("three acknowledged writes leave {found:?}"))?;
+    let found = cluster.ask(entry, &format!("EXISTS {deleted}")).await?;
+    demand(found == Reply::Int(0), || "a deleted key is back".to_owned())
+}
+
+pub(super) async fn base_of_a_takeover_has_a_pop_that_the_others_lack(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let entry = cluster.coordinator();
+    let (key, [base, follower]) = cluster.key_beside_coordinator();
+    cluster.ask(base, &format!("RPUSH {key} first second")).await?;
+    cluster.apply(&[Fault::Block(base, follower)]);
+    let _worker = cluster.send(base, &format!("BLPOP {key} 0"))?;
+    sleep_ms(200).await;
+    cluster.kill_blocked([base, follower]);
+    cluster.until_served_without(base).await?;
+    cluster.ask(entry, &format!("RPUSH {key} third")).await?;
+    // A start may lack the last two entries, and only that of the failover shows that the pop is a stray.
+    cluster.ask(entry, "ACL SETUSER one; ACL SETUSER two").await?;
+
+    cluster.apply(&[Fault::Kill(entry), Fault::Kill(follower), Fault::Restart(base)]);
+    take_over(&cluster.site.world, base).await?;
+    wait_healed(&cluster.site.world, &mut [], HEAL_MAX).await?;
+    sleep_ms(RECEIPT_MS).await;
+    let found = cluster.ask(base, &format!("LRANGE {key} 0 -1")).await?;
+    demand(found.texts() == ["first", "second", "third"], || format!("the queue has {:?}", found.texts()))
 }
