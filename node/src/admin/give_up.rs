@@ -246,7 +246,8 @@ fn losses(
     named: Option<&BTreeSet<Partition>>,
     damages: &Damages,
 ) -> Result<Vec<Loss>, String> {
-    let (mut losses, awaited) = (Vec::new(), state.awaited());
+    let mut losses = Vec::new();
+    let awaited = state.awaited();
     for (partition, placed) in state.partitions() {
         if named.is_some_and(|named| !named.contains(&partition)) {
             continue;

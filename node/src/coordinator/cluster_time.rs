@@ -28,8 +28,10 @@ impl Coordinator {
     /// Returns cluster time for a lease that is granted now, in microseconds; `None` while it
     /// is undecided.
     pub(super) fn time_to_grant(self: &Arc<Self>) -> Option<u64> {
-        let (voters, state) = (self.topology.voters(), self.topology.state());
-        let (patience_ms, correction_ms) = (state.lease_length_ms()?, state.correction_ms());
+        let voters = self.topology.voters();
+        let state = self.topology.state();
+        let patience_ms = state.lease_length_ms()?;
+        let correction_ms = state.correction_ms();
         let granted = self.with_time_keeper(|keeper| {
             self.plane
                 .time()
@@ -40,7 +42,8 @@ impl Coordinator {
 
     /// Proposes that absolute times follow the wall clocks, if most of these agree on another time.
     pub(super) async fn follow_wall_clocks(&self) {
-        let (state, now_ms) = (self.topology.state(), self.host.monotonic_ms());
+        let state = self.topology.state();
+        let now_ms = self.host.monotonic_ms();
         // A term gets its keeper from the first request for a lease.
         let due_ms = self.time_keeper.lock().as_mut().and_then(|(_, keeper)| {
             keeper.held_correction_ms(state.correction_due_ms(keeper.offsets(now_ms)), now_ms)

@@ -89,7 +89,8 @@ impl Member {
         let mut rounds = interval(ROUND);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Each address has its own dial, because one that drops all packets must delay no other.
-        let (mut dialed, mut claims) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut dialed = BTreeSet::new();
+        let mut claims = FuturesUnordered::new();
         loop {
             tokio::select! {
                 biased;
@@ -110,7 +111,8 @@ impl Member {
 
     /// Returns the addresses that this node has to dial. The voters suffice while they serve.
     fn unreached_addrs(&self, network: &Network) -> Vec<String> {
-        let (state, voters) = (self.topology.state(), self.topology.voters());
+        let state = self.topology.state();
+        let voters = self.topology.voters();
         if voters.len() > 1 && !voters.contains(&self.id) && self.is_serving() {
             return Vec::new();
         }

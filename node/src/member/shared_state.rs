@@ -43,7 +43,8 @@ impl Member {
         if state.epoch >= named || !self.is_registered(&state, self.incarnation()) {
             return Ok(0);
         }
-        let (began_ms, limit) = (self.host.monotonic_ms(), Duration::from_millis(state.lease_ms.into()) * 2);
+        let began_ms = self.host.monotonic_ms();
+        let limit = Duration::from_millis(state.lease_ms.into()) * 2;
         let applied = tokio::time::timeout(limit, self.wait_applied(named)).await;
         applied.map_err(|_| format!("it has not applied the change of epoch {named}"))?;
         Ok(self.host.monotonic_ms() - began_ms)

@@ -42,7 +42,8 @@ fn is_member(state: &ClusterState, node: &str) -> bool {
 impl Node {
     /// Gives a front end the users of the cluster, now and after each change. Call it before any client.
     pub(super) fn follow_users(self: &Arc<Self>, access: &Arc<Access>) {
-        let (weak, followed) = (Arc::downgrade(self), Arc::clone(access));
+        let weak = Arc::downgrade(self);
+        let followed = Arc::clone(access);
         self.member.on_shared_change(Box::new(move || {
             let Some(node) = weak.upgrade() else { return };
             let former = followed.users();

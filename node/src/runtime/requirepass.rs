@@ -35,7 +35,8 @@ impl Node {
             return Ok(());
         }
         let shared = state.documents.get(&DocumentName::Settings).map(SharedSettings::read);
-        let (shared, own) = (shared.and_then(Result::ok).unwrap_or_default(), access.own_default_user());
+        let shared = shared.and_then(Result::ok).unwrap_or_default();
+        let own = access.own_default_user();
         let is_former = shared.default_users().any(|(_, line)| Some(line) == own.as_deref());
         let is_open = access.is_admitted(&access.session());
         if is_former && !is_open { Ok(()) } else { Err(Refusal::Final(NO_EFFECT.into())) }

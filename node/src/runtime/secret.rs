@@ -119,7 +119,8 @@ mod tests {
     #[test]
     fn nodes_that_start_together_read_one_secret() {
         let home = tempfile::tempdir().unwrap();
-        let (path, together) = (home.path().join(USER_FILE), Barrier::new(8));
+        let path = home.path().join(USER_FILE);
+        let together = Barrier::new(8);
         let start = || {
             together.wait();
             create_once(&path).unwrap();

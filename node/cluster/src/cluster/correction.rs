@@ -12,7 +12,7 @@ use crate::id::Epoch;
 
 const NAME: DocumentName = DocumentName::Part { number: CORRECTION, node: None };
 /// Largest distance of wall clocks that agree, and of these from Unix time, in milliseconds.
-const AGREE_MS: u64 = 1_000;
+pub(super) const AGREE_MS: u64 = 1_000;
 
 impl ClusterState {
     /// Returns the milliseconds by which Unix time is ahead of cluster time.

@@ -444,7 +444,9 @@ impl TimeKeeper {
     /// [`CORRECTION_HELD_MS`]. A process that stalls between reading its two clocks reports one wrong offset.
     #[doc(hidden)]
     pub fn held_correction_ms(&mut self, due_ms: Option<i64>, now_ms: u64) -> Option<i64> {
-        let held = self.asked.filter(|(asked_ms, _)| due_ms.is_some_and(|ms| ms.abs_diff(*asked_ms) <= 1000));
+        let held = self.asked.filter(|(asked_ms, _)| {
+            due_ms.is_some_and(|ms| ms.abs_diff(*asked_ms) <= super::correction::AGREE_MS)
+        });
         self.asked = held.or(due_ms.map(|due_ms| (due_ms, now_ms)));
         due_ms.filter(|_| held.is_some_and(|(_, since_ms)| now_ms >= since_ms + CORRECTION_HELD_MS))
     }

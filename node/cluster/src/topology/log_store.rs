@@ -276,7 +276,8 @@ impl Writer {
 
     /// Writes the queued records, syncs if a waiter needs it, and reports the outcome to the waiters.
     fn settle(&mut self, waiting: &mut Vec<Waiter>) {
-        let (sync, began) = (!waiting.is_empty(), Instant::now());
+        let sync = !waiting.is_empty();
+        let began = Instant::now();
         self.attempt(|file| file.flush(sync));
         if sync {
             self.patience.synced(began.elapsed());

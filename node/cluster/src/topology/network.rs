@@ -145,7 +145,9 @@ impl RaftNetwork<TypeConfig> for Peer {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<NodeId>, _option: RPCOption) -> Answer<VoteResponse<NodeId>> {
-        let (asked, vote, last) = (Instant::now(), rpc.vote, rpc.last_log_id);
+        let asked = Instant::now();
+        let vote = rpc.vote;
+        let last = rpc.last_log_id;
         match self.exchange(Request::Vote(rpc)).await.map_err(Failure::rpc_error)? {
             Response::Vote(answer) => {
                 if answer.vote_granted {

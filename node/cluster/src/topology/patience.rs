@@ -61,7 +61,8 @@ impl Wait {
 impl Patience {
     /// Creates the patience of a voter that has measured nothing, and does not wait.
     pub(super) fn new() -> Self {
-        let (until, syncs) = (Instant::now(), [Duration::ZERO; 2]);
+        let until = Instant::now();
+        let syncs = [Duration::ZERO; 2];
         Self(watch::Sender::new(Wait { until, voting: false, syncs, behind_in_term: 0, behind_terms: 0 }))
     }
 

@@ -86,7 +86,8 @@ impl Access {
     /// hash.
     #[doc(hidden)]
     pub fn ignores_requirepass(&self) -> bool {
-        let (password, user) = (self.options.requirepass.as_bytes(), self.default.user());
+        let password = self.options.requirepass.as_bytes();
+        let user = self.default.user();
         !password.is_empty() && !user.secrets.iter().any(|secret| secret.matches(password))
     }
 

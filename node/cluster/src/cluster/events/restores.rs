@@ -50,7 +50,8 @@ impl Differences<'_> {
 
     /// Reports the partitions that wait no longer for a copy which is still unmerged.
     fn awaited_copies_given_up(&mut self) {
-        let (new, still) = (self.new, self.new.awaited());
+        let new = self.new;
+        let still = self.new.awaited();
         let is_given_up = |partition, node: &NodeId| {
             still.get(&partition).is_none_or(|nodes| !nodes.contains(node))
                 && new.partition(partition).and_then(|it| it.replica(*node)?.unmerged).is_some()

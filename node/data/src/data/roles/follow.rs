@@ -119,7 +119,8 @@ impl Roles {
         changed.extend(
             all_partitions().filter(|it| writes_alone(&absences, *it) != writes_alone(&former.absences, *it)),
         );
-        let (awaited, formerly) = (state.awaited(), former.state.awaited());
+        let awaited = state.awaited();
+        let formerly = former.state.awaited();
         changed.extend(all_partitions().filter(|it| awaited.contains_key(it) != formerly.contains_key(it)));
         self.shared.redundancy.follow(&state);
         changed.extend(unadopted.iter().chain(&ended));
