@@ -194,7 +194,7 @@ fn containers_on_two_machines(cluster: &mut Cluster) -> Result<()> {
         let inner = r#""$0" --bind "$1" /proc/sys/kernel/random/boot_id && shift && exec "$@""#;
         let words = [mount.path(), &boot, &binary("caskd")?].map(|path| format!("'{}'", path.display()));
         let line = format!("'{}' --mount /bin/sh -c '{inner}' {}", unshare.path().display(), words.join(" "));
-        std::fs::write(&script, format!("#!/bin/sh\nexec {line} \"$@\"\n"))?;
+        std::fs::write(&script, format!("#!/bin/sh\nPATH=\nexec {line} \"$@\"\n"))?;
         std::fs::set_permissions(&script, Permissions::from_mode(0o700))?;
         node.set_caskd(Some(Tool::find(&script.to_string_lossy())?));
         node.set_host([127, 84, 0, 1 + place].into());

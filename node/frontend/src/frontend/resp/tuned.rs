@@ -12,7 +12,7 @@ use crate::id::Epoch;
 pub(super) struct Tuned {
     /// Values by the names of their parameters.
     pub(super) by_client: BTreeMap<&'static str, String>,
-    /// The epochs in which this node learnt of the last CONFIG SET of the events, and of the last SCRIPT FLUSH.
+    /// The epochs in which this node learnt of the last CONFIG SET of the events and SCRIPT FLUSH.
     pub(super) events_since: Epoch,
     pub(super) scripts_since: Epoch,
     pub(super) configured: Configured,

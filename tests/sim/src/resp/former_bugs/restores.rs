@@ -149,7 +149,8 @@ pub(super) async fn restore_is_noticed_after_a_rebuild(
     sleep_ms(REPORTED_MS).await;
     let copy = cluster.world().copy_directory(restored);
     cluster.ask(entry, &format!("SET {changed} new; SET {added} new")).await?;
-    sleep_ms(REPORTED_MS).await;
+    // The network drops reports, and only one node is going to keep this mark.
+    sleep_ms(3 * REPORTED_MS).await;
 
     // Only the absent node then knows the last mark of the restored one.
     cluster.plane(entry)?.engine().write_metadata("marks", b"damaged").map_err(|error| error.to_string())?;
@@ -199,7 +200,8 @@ pub(super) async fn base_of_a_takeover_has_a_pop_that_the_others_lack(
     cluster.until_served_without(base).await?;
     cluster.ask(entry, &format!("RPUSH {key} third")).await?;
     // A start may lack the last two entries, and only that of the failover shows that the pop is a stray.
-    cluster.ask(entry, "ACL SETUSER one; ACL SETUSER two").await?;
+    let _operator = cluster.send(entry, "ACL SETUSER one; ACL SETUSER two")?;
+    sleep_ms(REPORTED_MS).await;
 
     cluster.apply(&[Fault::Kill(entry), Fault::Kill(follower), Fault::Restart(base)]);
     take_over(&cluster.site.world, base).await?;
