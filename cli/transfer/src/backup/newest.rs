@@ -21,7 +21,7 @@ use super::owner::{Owner, is_real_folder, is_taken, remove_files};
 use crate::client::Addr;
 use crate::clock::block_in_place;
 use crate::compressed::file_system;
-use crate::mirror::continuity::{is_continued, partitions_of_other_content, runs};
+use crate::mirror::continuity::{Era, is_continued, partitions_of_other_content, runs};
 use crate::mirror::{self, Updated};
 use crate::read_only;
 
@@ -52,12 +52,7 @@ impl Newest {
             let owner = Owner::read(&path).or_else(|| adopt(folder, &path, earlier))?;
             (owner.number.is_none() && owner.cluster_id == status.cluster_id).then_some((path, owner))
         });
-        let new = Owner {
-            cluster_id: status.cluster_id.clone(),
-            generation: status.generation,
-            correction_epoch: status.correction_epoch,
-            ..Owner::default()
-        };
+        let new = Owner { cluster_id: status.cluster_id.clone(), era: Era::of(status), ..Owner::default() };
         let Some((path, owner)) = ours else {
             let path = paths.find(|path| !is_taken(path));
             let path =
@@ -65,9 +60,8 @@ impl Newest {
             new.create(&path)?;
             return Self::empty(path, new);
         };
-        let is_current = (owner.generation, owner.correction_epoch) == (new.generation, new.correction_epoch);
         match Store::open_on(file_system(), options(&path)) {
-            Ok((store, recovery)) if !recovery.is_damaged() && is_current => {
+            Ok((store, recovery)) if !recovery.is_damaged() && owner.era == new.era => {
                 owner.write(&path)?;
                 return Ok(Self { store, path, owner });
             }
@@ -172,7 +166,7 @@ fn adopt(folder: &Folder, path: &Path, earlier: &[(u32, Description)]) -> Option
     })?;
     Some(Owner {
         cluster_id: description.cluster_id.clone(),
-        generation: description.generation,
+        era: Era { generation: description.generation, correction_epoch: 0 },
         ..Owner::default()
     })
 }

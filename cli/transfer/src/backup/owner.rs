@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::description::{Description, check_seal, seal};
 use crate::compressed::OWNER_NAME;
+use crate::mirror::continuity::Era;
 
 /// Name of a small file while it is written.
 const TEMPORARY_NAME: &str = "backup-owner.tmp";
@@ -27,10 +28,8 @@ const DOCUMENT_BYTES_MAX: u64 = 64 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     pub(super) cluster_id: String,
-    pub(super) generation: u32,
-    /// [`Status::correction_epoch`](caskade_api::Status::correction_epoch) when the records were read.
-    #[serde(default)]
-    pub(super) correction_epoch: u64,
+    #[serde(flatten)]
+    pub(super) era: Era,
     /// Number of the backup; `None`: the folder has the newest records.
     pub(super) number: Option<u32>,
     /// [`Description::identity`] and [`Description::order_ms`] of the backup.
@@ -47,7 +46,7 @@ impl Owner {
     pub(super) fn of(number: u32, description: &Description) -> Self {
         Self {
             cluster_id: description.cluster_id.clone(),
-            generation: description.generation,
+            era: Era { generation: description.generation, correction_epoch: 0 },
             number: Some(number),
             identity: description.identity(),
             order_ms: description.order_ms(),
@@ -132,5 +131,23 @@ pub(super) fn give_up(folder: &Path) -> io::Result<bool> {
     match fs::remove_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(false),
         removed => removed.map(|()| true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn era_is_stored_as_two_fields_of_which_the_second_may_be_absent() {
+        let stored = concat!(
+            r#"{"cluster_id":"c","generation":2,"correction_epoch":7,"#,
+            r#""number":null,"identity":"","order_ms":0,"files":{},"runs":[]}"#
+        );
+        let owner: Owner = serde_json::from_str(stored).unwrap();
+        assert_eq!(owner.era, Era { generation: 2, correction_epoch: 7 });
+        assert_eq!(serde_json::to_string(&owner).unwrap(), stored);
+        let owner: Owner = serde_json::from_str(&stored.replace(r#""correction_epoch":7,"#, "")).unwrap();
+        assert_eq!(owner.era, Era { generation: 2, correction_epoch: 0 });
     }
 }

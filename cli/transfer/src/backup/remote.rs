@@ -50,7 +50,7 @@ use crate::clock::block_in_place;
 use crate::collections::names::NAMED_MAX;
 use crate::exit::Exit;
 use crate::mirror;
-use crate::mirror::continuity::runs;
+use crate::mirror::continuity::{Era, runs};
 use crate::output::Output;
 use crate::warning::warn;
 
@@ -123,9 +123,11 @@ async fn create(
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
     let begun = Begun::at(addr).await?;
-    let (cluster_id, generation) = (begun.status.cluster_id.clone(), begun.status.generation);
-    let (correction_epoch, processes) = (begun.status.correction_epoch, runs(addr, &begun.status).await);
-    let origin = Origin { cluster_id, generation, correction_epoch, processes };
+    let origin = Origin {
+        cluster_id: begun.status.cluster_id.clone(),
+        era: Era::of(&begun.status),
+        processes: runs(addr, &begun.status).await,
+    };
     let (sink, earlier) = block_in_place(|| Sink::open(bucket, origin))?;
     let made = async {
         let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);

@@ -11,6 +11,7 @@ use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::Partition;
 use caskade_kv::collection::add_content;
+use serde::{Deserialize, Serialize};
 
 use crate::client::{Addr, Client};
 use crate::clock::block_in_place;
@@ -26,6 +27,21 @@ pub(crate) const TIME_WAS_SET: &str =
 const CONNECTIONS: usize = 8;
 /// Bytes of records that are read together from a store.
 const PAGE_BYTES: u64 = 1 << 20;
+
+/// The period in which a version of a cluster has one content. A takeover uses versions again, and a
+/// correction of the clocks moves expiries without new versions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Era {
+    pub(crate) generation: u32,
+    #[serde(default)]
+    pub(crate) correction_epoch: u64,
+}
+
+impl Era {
+    pub(crate) fn of(status: &Status) -> Self {
+        Self { generation: status.generation, correction_epoch: status.correction_epoch }
+    }
+}
 
 /// Returns the `run_id` of each node that reports it: a random name of its process.
 pub(crate) async fn runs(addr: &Addr, status: &Status) -> Vec<String> {

@@ -11,6 +11,7 @@ use caskade_engine::slots::{Partition, all_partitions};
 use serde::{Deserialize, Serialize};
 
 use super::super::description::{Description, check_seal};
+use crate::mirror::continuity::Era;
 
 /// The folders with the objects of backups.
 pub(super) const FILES: &str = "files/";
@@ -121,10 +122,8 @@ pub(super) struct Chain {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     pub(super) cluster_id: String,
-    pub(super) generation: u32,
-    /// [`Status::correction_epoch`](caskade_api::Status::correction_epoch) when the records were read.
-    #[serde(default)]
-    pub(super) correction_epoch: u64,
+    #[serde(flatten)]
+    pub(super) era: Era,
     /// The `run_id` of each node; empty if the user may not ask for it.
     pub(super) processes: Vec<String>,
 }
@@ -134,8 +133,8 @@ impl Origin {
     /// older copies of their directories, versions are used again; a process that has run since excludes the
     /// latter.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
-        (&self.cluster_id, self.generation) == (&earlier.cluster_id, earlier.generation)
-            && self.correction_epoch == earlier.correction_epoch
+        self.cluster_id == earlier.cluster_id
+            && self.era == earlier.era
             && (self.processes.is_empty() || self.processes.iter().any(|it| earlier.processes.contains(it)))
     }
 }

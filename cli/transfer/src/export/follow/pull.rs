@@ -13,7 +13,7 @@ use crate::backup::setup::{Part, Saved};
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
 use crate::follow::directory::Directory;
-use crate::mirror::continuity::{is_continued, partitions_of_other_content, runs};
+use crate::mirror::continuity::{Era, is_continued, partitions_of_other_content, runs};
 use crate::{members, mirror};
 
 /// The name of the task in `caskctl tasks`.
@@ -42,15 +42,15 @@ pub(super) async fn pull(
     }
     let now_ms = source.login().surroundings.as_ref().and_then(|it| it.now_ms()).unwrap_or_else(now_ms);
     let is_recent = now_ms.saturating_sub(state.pushed_ms) < NEAR_MS;
-    let era = |status: &Status| (status.generation, status.correction_epoch);
-    let is_current = era(&before) == (state.generation, state.correction_epoch);
+    let era = Era::of(&before);
+    let is_current = era == state.era;
     let is_near = state.phase == Phase::Rest && is_recent && is_current;
     state.phase = Phase::Pull;
     directory.save(state)?;
     if !is_current {
         // After a takeover or a correction of the clocks, a version may have another content.
         copy.forget(&Vec::from_iter(all_partitions()))?;
-        (state.generation, state.correction_epoch) = era(&before);
+        state.era = era;
     }
     let mut updated = mirror::update_from(source, TASK, copy, &budget, is_near).await?;
     if !is_trusted {
@@ -67,7 +67,7 @@ pub(super) async fn pull(
     let functions = unless_refused(Part::Functions.save(&mut client).await)?;
     let users = unless_refused(Part::Users.save(&mut client).await)?;
     let after = status(source, state).await?;
-    let is_same = era(&after) == era(&before) && is_continued(&runs_before, &runs(source, &after).await);
+    let is_same = Era::of(&after) == era && is_continued(&runs_before, &runs(source, &after).await);
     ensure!(is_same, "the source has restarted, was taken over or has set its time during the snapshot");
     copy.settle()?;
     copy.renumber(updated.databases.clone());

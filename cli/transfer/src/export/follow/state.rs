@@ -16,6 +16,7 @@ use crate::follow::cluster::Audited;
 use crate::follow::push::{claim, filled};
 use crate::follow::time::compare_clocks;
 use crate::members;
+use crate::mirror::continuity::Era;
 use crate::output::note;
 
 /// The facts about one moment of the source, besides its records.
@@ -102,13 +103,11 @@ pub(super) struct State {
     pub(super) moment: Option<Moment>,
     /// The time of the last moment that the target has got completely; 0: none.
     pub(super) pushed_ms: u64,
-    /// Id and generation of the source, and the `run_id` of its nodes at the last pull.
+    /// Id and era of the source, and the `run_id` of its nodes at the last pull.
     pub(super) cluster_id: String,
-    pub(super) generation: u32,
+    #[serde(flatten)]
+    pub(super) era: Era,
     pub(super) runs: Vec<String>,
-    /// [`Status::correction_epoch`](caskade_api::Status::correction_epoch) when the records were read.
-    #[serde(default)]
-    pub(super) correction_epoch: u64,
     /// Releases that know no scope would write all databases. They reject a state without the former name.
     #[serde(rename = "identity", alias = "target")]
     pub(super) target: Identity,
@@ -164,10 +163,9 @@ impl State {
             phase: Phase::Pull,
             moment: None,
             pushed_ms: 0,
+            era: Era::of(&status),
             cluster_id: status.cluster_id,
-            generation: status.generation,
             runs: Vec::new(),
-            correction_epoch: status.correction_epoch,
             password: fence::create(addr, target.is_cluster(), &fence::user(&scope)).await?,
             is_locked_out: false,
             target,
