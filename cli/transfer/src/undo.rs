@@ -352,7 +352,8 @@ pub async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> anyhow::R
     undone.swapped_ms = Some(databases.swapped_ms).filter(|swapped_ms| *swapped_ms > after_ms);
     undone.unsettled = unsettled;
     let only = addr.database().map(|number| format!("in database {number} only: ")).unwrap_or_default();
-    let (mut text, mut json) = (only + &undone.text(args.yes, after_ms), undone.json(args.yes, after_ms));
+    let mut text = only + &undone.text(args.yes, after_ms);
+    let mut json = undone.json(args.yes, after_ms);
     // At an absolute time, no change is the success of a repeated restore.
     let has_missed = args.yes && undone.changes_nothing() && args.at.is_relative();
     if has_missed {

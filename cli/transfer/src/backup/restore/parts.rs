@@ -149,8 +149,8 @@ impl<'a> Parts<'a> {
 
     /// Adds the result to the lines and the fields of a report.
     pub(super) fn add_to(&self, text: &mut String, json: &mut Value) {
-        let (verb, field) =
-            if self.args.dry_run { ("would write", "would_write") } else { ("wrote", "written") };
+        let verb = if self.args.dry_run { "would write" } else { "wrote" };
+        let field = if self.args.dry_run { "would_write" } else { "written" };
         for planned in &self.parts {
             let Planned { part, items, outcome: Outcome { written, different }, .. } = planned;
             text.push_str(&format!("\n{}: {verb} {written} of {}", part.name(), items.len()));

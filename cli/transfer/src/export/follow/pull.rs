@@ -34,7 +34,8 @@ pub(super) async fn pull(
     state: &mut State,
     directory: &Directory,
 ) -> anyhow::Result<Moment> {
-    let (before, budget) = (status(source, state).await?, Budget::new(0));
+    let before = status(source, state).await?;
+    let budget = Budget::new(0);
     let runs_before = runs(source, &before).await;
     let is_trusted = is_continued(&state.runs, &runs_before) || copy.store.stats().live_keys == 0;
     if is_trusted && !runs_before.is_empty() {

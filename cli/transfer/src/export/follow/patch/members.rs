@@ -65,7 +65,8 @@ fn prune_hash(pair: &mut Pair<'_>) -> Result<(), Whole> {
         return require(has_order(&pair.old.content) && keeps_order(pair)?);
     }
     // A correction of the source's clocks moves all deadlines, and changes no page.
-    let [old, new] = [&pair.old.content, &pair.new.content];
+    let old = &pair.old.content;
+    let new = &pair.new.content;
     require(old.alarm_ms == 0 || new.alarm_ms == 0 || old.numbers[SHIFT] == new.numbers[SHIFT])?;
     let mut whole = pair.reopened()?;
     whole.prune(DEADLINES)?;

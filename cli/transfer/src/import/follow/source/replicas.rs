@@ -32,7 +32,8 @@ impl Replicas {
         let replicas = Self(Arc::new(Mutex::new(known)));
         if !source.is_cluster && !source.any.has_sentinels() {
             let mut client = replicas.look(source, None).await;
-            let (replicas, source) = (replicas.clone(), Arc::clone(source));
+            let replicas = replicas.clone();
+            let source = Arc::clone(source);
             tokio::spawn(async move {
                 loop {
                     tokio::time::sleep(LOOK_EVERY).await;
