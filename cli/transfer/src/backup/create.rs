@@ -24,7 +24,7 @@ use crate::collections::names::are_alike;
 use crate::compressed::COMPRESSION;
 use crate::exit::Exit;
 use crate::members;
-use crate::mirror::continuity::TIME_WAS_SET;
+use crate::mirror::continuity;
 use crate::mirror::{Copied, Updated};
 use crate::output::{Output, count};
 use crate::warning::warn;
@@ -91,7 +91,7 @@ impl Begun {
     /// Describes the records that were copied since the begin, as a backup that follows the `earlier` ones.
     ///
     /// # Errors
-    /// Another cluster or generation has taken the addresses meanwhile, or the cluster has set its time.
+    /// Those of [`continuity::confirm`].
     pub(super) async fn describe(
         &self,
         addr: &Addr,
@@ -100,16 +100,7 @@ impl Begun {
         earlier: &[(u32, Description)],
     ) -> anyhow::Result<Description> {
         let status = &self.status;
-        // The backup is complete even if the node that described the cluster has failed since.
-        if let Ok(now) = async { members::status(&mut Client::connect(addr).await?).await }.await {
-            let is_same = (&now.cluster_id, now.generation) == (&status.cluster_id, status.generation);
-            ensure!(
-                is_same || now.cluster_id.is_empty(),
-                "the cluster was replaced or taken over during the backup; no backup was made; repeat the \
-                 command"
-            );
-            ensure!(now.correction_epoch <= status.correction_epoch, TIME_WAS_SET);
-        }
+        continuity::confirm(addr, status).await?;
         let has_types = contents.has_types || !are_alike(&updated.databases, &Databases::default());
         let spare = updated.databases.moving().map(|moving| updated.databases.stored(moving.spare));
         let mut description = Description {

@@ -63,8 +63,8 @@ async fn create(addr: &Addr, path: &Path, args: &CreateArgs, out: &mut Output) -
     let (number, description, copied, broken) = loop {
         let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);
         let updated = newest.update(addr, &begun.status, budget).await?;
-        let mut description =
-            begun.describe(addr, Contents::of(&newest.store), &updated, &survey.complete).await?;
+        let described = begun.describe(addr, Contents::of(&newest.store), &updated, &survey.complete).await;
+        let mut description = described.context("no backup was made; repeat the command")?;
         description.follows_ms = description.follows_ms.max(damaged_ms);
         match block_in_place(|| add(&folder, &survey, &newest, &mut description, !is_first_attempt))? {
             Ok((number, broken)) => break (number, description, updated.copied, broken),

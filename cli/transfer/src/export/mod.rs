@@ -20,8 +20,8 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
-use caskade_api::{Status, advice, escape};
+use anyhow::{Context as _, anyhow, bail};
+use caskade_api::{advice, escape};
 use caskade_client::target::TargetArgs;
 use caskade_engine::Record;
 use caskade_engine::options::Budget;
@@ -40,11 +40,11 @@ use crate::backup::setup::Part;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::block_in_place;
 use crate::exit::Exit;
-use crate::mirror::continuity::TIME_WAS_SET;
+use crate::mirror::continuity;
 use crate::output::{Output, count};
 use crate::store::stopped::{self, Stopped};
 use crate::store::store_in;
-use crate::{collections, mirror};
+use crate::{collections, members, mirror};
 
 /// Maximum number of copies of a cluster whose databases are swapped meanwhile.
 const COPIES_MAX: u32 = 10;
@@ -208,18 +208,16 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
     }
     let addr = Addr::of(target.read()?).await;
     let mut client = Client::connect(&addr).await?;
-    let status = client.question(&redis::cmd("CASK.STATUS")).await?;
+    let status = members::status(&mut client).await?;
     // A user who may only read keys can still export them.
     progress.libraries = match Part::Functions.save(&mut client).await {
         Err(ClientError::Refused { .. }) => None,
         libraries => Some(libraries?.into_iter().map(|(_, code)| code).collect()),
     };
-    let correction_epoch = correction_epoch_at(&addr).await.unwrap_or(0);
     let workplace = place.insert(match &args.output {
-        Some(output) => Workplace::beside(
-            output,
-            &job(Some(client.read::<Status>(&status)?.cluster_id), correction_epoch),
-        )?,
+        Some(output) => {
+            Workplace::beside(output, &job(Some(status.cluster_id.clone()), status.correction_epoch))?
+        }
         None => Workplace::temporary()?,
     });
     let store = block_in_place(|| workplace.records())?;
@@ -236,18 +234,13 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
     };
     for _ in 0..COPIES_MAX {
         let updated = mirror::update(&addr, "export", &keys, &Budget::default()).await?;
-        ensure!(correction_epoch_at(&addr).await.is_none_or(|it| it <= correction_epoch), TIME_WAS_SET);
+        continuity::confirm(&addr, &status).await?;
         keys.time_ms = updated.moment_ms.unwrap_or(0);
         if std::mem::replace(&mut keys.databases, updated.databases) == keys.databases {
             return Ok(keys);
         }
     }
     bail!("clients swap the databases again and again, so that their numbers at the moment are unknown")
-}
-
-/// Returns [`Status::correction_epoch`]; `None` if no node tells this user.
-async fn correction_epoch_at(addr: &Addr) -> Option<u64> {
-    Some(crate::members::status(&mut Client::connect(addr).await.ok()?).await.ok()?.correction_epoch)
 }
 
 /// Encodes all keys, and these libraries. `scratch` is the directory for a temporary file. Blocks.

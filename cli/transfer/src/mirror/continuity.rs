@@ -4,7 +4,9 @@
 //! nodes have started from older copies of their directories.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::{bail, ensure};
 use caskade_api::Status;
 use caskade_engine::ContentSum;
 use caskade_engine::options::Budget;
@@ -12,6 +14,7 @@ use caskade_engine::replicated::Store;
 use caskade_engine::slots::Partition;
 use caskade_kv::collection::add_content;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use crate::client::{Addr, Client};
 use crate::clock::block_in_place;
@@ -20,9 +23,10 @@ use crate::partitions::Source;
 use crate::sums::Sums;
 use crate::task::each_partition;
 
-/// The error of a copy whose records have the expiries from before and after a correction of the clocks.
-pub(crate) const TIME_WAS_SET: &str =
-    "the cluster has set its time meanwhile, which has moved all expiries; repeat the command";
+/// Time for which [`confirm`] asks again while no node can tell the state of the cluster.
+const CONFIRM_PATIENCE: Duration = Duration::from_secs(15);
+/// Pause before it asks again.
+const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
 /// Connections that compare partitions concurrently.
 const CONNECTIONS: usize = 8;
 /// Bytes of records that are read together from a store.
@@ -40,6 +44,47 @@ pub(crate) struct Era {
 impl Era {
     pub(crate) fn of(status: &Status) -> Self {
         Self { generation: status.generation, correction_epoch: status.correction_epoch }
+    }
+}
+
+/// Checks that a copy, which began at the status `begun`, has the records of one cluster and one [`Era`].
+///
+/// # Errors
+/// It has not, or no node tells.
+pub(crate) async fn confirm(addr: &Addr, begun: &Status) -> anyhow::Result<()> {
+    let now = present_status(addr, begun).await?;
+    ensure!(
+        now.cluster_id == begun.cluster_id && now.generation == begun.generation,
+        "the cluster was replaced or taken over meanwhile"
+    );
+    // A node that lags names an earlier correction.
+    ensure!(
+        now.correction_epoch <= begun.correction_epoch,
+        "the cluster has set its time meanwhile, which has moved all expiries"
+    );
+    Ok(())
+}
+
+/// Returns the status from the first node that knows it. The node at `addr` may have failed during the copy.
+async fn present_status(addr: &Addr, begun: &Status) -> anyhow::Result<Status> {
+    let up = begun.members.iter().filter(|member| member.state == "up");
+    let mut nodes = vec![addr.clone()];
+    nodes.extend(up.filter_map(|member| Some(addr.at(member.client_addr.parse().ok()?))));
+    let unchecked = "cannot check whether the cluster has set its time or was taken over meanwhile";
+    let deadline = Instant::now() + CONFIRM_PATIENCE;
+    loop {
+        let mut cause = String::new();
+        for node in &nodes {
+            cause = match async { members::status(&mut Client::connect(node).await?).await }.await {
+                Ok(now) if now.cluster_id.is_empty() => format!("{node} belongs to no cluster"),
+                Ok(now) if now.lacks_lease() => format!("{node} has no lease"),
+                Ok(now) => return Ok(now),
+                Err(error) if error.may_pass() => format!("{node} does not answer: {}", error.cause()),
+                Err(error) => bail!("{unchecked}: {error}"),
+            };
+        }
+        ensure!(Instant::now() < deadline, "{unchecked}: {cause}");
+        sleep(CONFIRM_PAUSE).await;
     }
 }
 

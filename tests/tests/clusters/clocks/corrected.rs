@@ -1,6 +1,8 @@
 //! A node starts with a wall clock that is two hours off, and NTP then corrects it. Every absolute time that
 //! enters or leaves the node follows, and relative TTLs keep their length.
 
+mod during_copy;
+
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
