@@ -11,7 +11,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -29,7 +29,7 @@ const OUTPUT: &str = "output";
 const MARKER_BYTES_MAX: u64 = 1 << 20;
 
 /// The export that a directory belongs to.
-#[derive(Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Job {
     /// Id of the cluster; `None`: the export reads a store.
     pub(super) cluster_id: Option<String>,
@@ -96,14 +96,14 @@ impl Workplace {
         (&marker).take(MARKER_BYTES_MAX).read_to_end(&mut json).map_err(|_| foreign())?;
         let former: Job = serde_json::from_slice(&json).map_err(|_| foreign())?;
         marker.try_lock().map_err(|error| anyhow!("another export uses {name}: {error}"))?;
-        let which = if former.cluster_id != job.cluster_id {
-            "of another cluster"
-        } else if former.prefix != job.prefix {
-            "of another prefix"
-        } else {
-            "from before the cluster has set its time"
+        let other = |which| {
+            format!("{name} has an unfinished export of another {which}; remove it, or name another file")
         };
-        ensure!(former == *job, "{name} has an unfinished export {which}; remove it, or name another file");
+        ensure!(former.cluster_id == job.cluster_id, other("cluster"));
+        ensure!(former.prefix == job.prefix, other("prefix"));
+        if former.correction_epoch != job.correction_epoch {
+            begin_again(&path, &marker, job).with_context(|| format!("cannot empty {name}"))?;
+        }
         Ok(Self { path, output: Some(output.to_owned()), _lock: Some(marker), _temporary: None })
     }
 
@@ -159,6 +159,17 @@ impl Workplace {
         fs::remove_file(path.join(MARKER))?;
         fs::remove_dir(path)
     }
+}
+
+/// Removes records whose expiries a correction of the clocks has moved, and then names the new job.
+fn begin_again(path: &Path, marker: &File, job: &Job) -> anyhow::Result<()> {
+    removed(fs::remove_dir_all(path.join(RECORDS)))?;
+    File::open(path)?.sync_all()?;
+    // The marker has the lock, so it is not replaced. One write that covers the former text keeps it whole.
+    let mut json = serde_json::to_vec(job)?;
+    json.resize(json.len().max(marker.metadata()?.len() as usize), b' ');
+    marker.write_all_at(&json, 0)?;
+    Ok(marker.sync_all()?)
 }
 
 fn create(path: &Path, job: &Job) -> anyhow::Result<()> {

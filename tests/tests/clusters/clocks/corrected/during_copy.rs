@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::{LIMIT, command, with_clock};
+use super::{LIMIT, caskctl, command, refill, with_clock};
 
 /// The state of a relay that holds the first request for a moment, and answers no status afterwards.
 #[derive(Default)]
@@ -55,8 +55,8 @@ async fn disturbed(
     meanwhile: impl Future<Output = Result<()>>,
 ) -> Result<(Option<i32>, String)> {
     let listener = TcpListener::bind(("127.0.0.1", free_port()?)).await?;
-    let mut caskctl = Command::new(binary("caskctl")?);
-    caskctl.args(["--addr", &listener.local_addr()?.to_string()]).args(args);
+    let mut program = Command::new(binary("caskctl")?);
+    program.args(["--addr", &listener.local_addr()?.to_string()]).args(args);
     let hold = Arc::new(Hold::default());
     let serving = async {
         let mut relays = JoinSet::new();
@@ -72,7 +72,7 @@ async fn disturbed(
         std::future::pending::<Result<()>>().await
     };
     let finished = tokio::select! {
-        finished = run_for(caskctl, LIMIT) => finished?,
+        finished = run_for(program, LIMIT) => finished?,
         Err(error) = serving => return Err(error),
         Err(error) = disturbing => return Err(error),
     };
@@ -81,7 +81,7 @@ async fn disturbed(
 }
 
 #[test]
-fn export_fails_if_the_time_is_set_meanwhile() -> Result<()> {
+fn export_fails_if_the_time_is_set_meanwhile_and_its_repetition_has_the_new_expiries() -> Result<()> {
     with_clock(-7200, async |cluster, clock| {
         let folder = tempfile::tempdir()?;
         let file = folder.path().join("keys.jsonl").display().to_string();
@@ -89,7 +89,11 @@ fn export_fails_if_the_time_is_set_meanwhile() -> Result<()> {
         let (code, error) = disturbed(cluster, &export, clock.correct(cluster, 0)).await?;
         ensure!(code == Some(2) && error.contains("has set its time meanwhile"), "{code:?}: {error}");
         ensure!(!std::fs::exists(&file)?);
-        Ok(())
+        let foreign = folder.path().join("keys.jsonl.partial/notes");
+        std::fs::write(&foreign, "of the user")?;
+        caskctl(cluster, &export).await?;
+        ensure!(foreign.exists(), "the export has removed a file that it did not make");
+        refill(cluster, &["import", &file]).await
     })
 }
 
@@ -101,8 +105,8 @@ fn backup_fails_if_the_time_is_set_meanwhile_and_its_repetition_has_the_new_expi
         let create = ["backup", "create", &directory];
         let (code, error) = disturbed(cluster, &create, clock.correct(cluster, 0)).await?;
         ensure!(code == Some(2) && error.contains("has set its time meanwhile"), "{code:?}: {error}");
-        super::caskctl(cluster, &create).await?;
-        super::refill(cluster, &["backup", "restore", &directory, "--keys-only"]).await
+        caskctl(cluster, &create).await?;
+        refill(cluster, &["backup", "restore", &directory, "--keys-only"]).await
     })
 }
 
