@@ -4,8 +4,7 @@
 //! a replay can begin there. Keys and their values are never recorded.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Cursor, Read, Seek, SeekFrom, Write};
-use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -19,8 +18,6 @@ use crate::update::Round;
 
 /// Number of rounds after which one has all events and the ring.
 const WHOLE_EVERY: usize = 60;
-/// Longest recording with a byte order mark or in UTF-16, in bytes: it is decoded in memory.
-const MARKED_BYTES_MAX: u64 = 256 << 20;
 
 /// One line of a recording.
 #[derive(Serialize, Deserialize)]
@@ -97,30 +94,40 @@ fn remove_keys(answer: &mut Snapshot) {
     }
 }
 
-/// The text of a recording: its file, or the decoded content.
-trait Text: BufRead + Seek + Send + Sync + UnwindSafe + RefUnwindSafe {}
+/// The text of a recording. A decoder cannot seek, so an earlier line is reached from the beginning.
+struct Text {
+    file: File,
+    reader: BufReader<saved::Reader<File>>,
+    /// Bytes of the text that were read.
+    position: u64,
+}
 
-impl<T: BufRead + Seek + Send + Sync + UnwindSafe + RefUnwindSafe> Text for T {}
-
-fn text_of(path: &Path) -> anyhow::Result<Box<dyn Text>> {
-    let mut file = BufReader::new(File::open(path)?);
-    if !saved::is_marked(file.fill_buf()?) {
-        return Ok(Box::new(file));
+impl Text {
+    fn of(mut file: File) -> io::Result<Self> {
+        file.rewind()?;
+        Ok(Self { reader: BufReader::new(saved::reader(file.try_clone()?)), file, position: 0 })
     }
-    ensure!(
-        file.get_ref().metadata()?.len() <= MARKED_BYTES_MAX,
-        "it is longer than 256 MiB; save it as UTF-8 without a byte order mark"
-    );
-    let mut bytes = Vec::new();
-    file.take(MARKED_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(Box::new(Cursor::new(saved::decode(bytes)?)))
+
+    /// Returns the line that begins at `start`, with its end.
+    fn line_at(&mut self, start: u64) -> io::Result<Vec<u8>> {
+        if start < self.position {
+            *self = Self::of(self.file.try_clone()?)?;
+        }
+        let gap = start - self.position;
+        // After an error the position is unknown.
+        self.position = u64::MAX;
+        io::copy(&mut self.reader.by_ref().take(gap), &mut io::sink())?;
+        let mut line = Vec::new();
+        self.position = start + self.reader.read_until(b'\n', &mut line)? as u64;
+        Ok(line)
+    }
 }
 
 /// A recording that is read.
 pub struct Recording {
-    file: Box<dyn Text>,
-    /// Start, length and head of each line.
-    lines: Vec<(u64, usize, Head)>,
+    text: Text,
+    /// Start and head of each line.
+    lines: Vec<(u64, Head)>,
     events: Vec<Event>,
 }
 
@@ -130,14 +137,14 @@ impl Recording {
     /// # Errors
     /// The file cannot be read, or has no rounds.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
-        let file = text_of(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut recording = Self { file, lines: Vec::new(), events: Vec::new() };
-        let (mut start, mut line) = (0, Vec::new());
+        let text =
+            File::open(path).and_then(Text::of).with_context(|| format!("cannot read {}", path.display()))?;
+        let mut recording = Self { text, lines: Vec::new(), events: Vec::new() };
+        let mut start = 0;
         loop {
-            line.clear();
-            let length = recording.file.read_until(b'\n', &mut line).context("cannot read the recording")?;
+            let line = recording.text.line_at(start).context("cannot read the recording")?;
             match serde_json::from_slice(&line) {
-                Ok(head) => recording.lines.push((start, length, head)),
+                Ok(head) => recording.lines.push((start, head)),
                 Err(_) if line.last() != Some(&b'\n') => break,
                 Err(_) if line.trim_ascii().is_empty() => {}
                 Err(error) => {
@@ -145,7 +152,7 @@ impl Recording {
                         .with_context(|| format!("{} is no recording of casktop", path.display()));
                 }
             }
-            start += length as u64;
+            start += line.len() as u64;
         }
         ensure!(!recording.lines.is_empty(), "{} has no rounds", path.display());
         Ok(recording)
@@ -163,12 +170,12 @@ impl Recording {
 
     /// Returns the time of a round, in milliseconds since the recording began.
     pub fn at_ms(&self, place: usize) -> Option<u64> {
-        self.lines.get(place).map(|(.., head)| head.at_ms)
+        self.lines.get(place).map(|(_, head)| head.at_ms)
     }
 
     /// Returns the last round at this time or before it.
     pub fn place_of(&self, at_ms: u64) -> usize {
-        self.lines.partition_point(|(.., head)| head.at_ms <= at_ms).saturating_sub(1)
+        self.lines.partition_point(|(_, head)| head.at_ms <= at_ms).saturating_sub(1)
     }
 
     /// Reads a round. The rounds before it, back to a whole one, must have been read.
@@ -176,10 +183,8 @@ impl Recording {
     /// # Errors
     /// The file cannot be read, or the line is damaged.
     pub fn read(&mut self, place: usize) -> anyhow::Result<Round> {
-        let (start, length, _) = self.lines.get(place).context("the recording has ended")?;
-        let mut line = vec![0; *length];
-        self.file.seek(SeekFrom::Start(*start)).context("cannot read the recording")?;
-        self.file.read_exact(&mut line).context("cannot read the recording")?;
+        let (start, _) = self.lines.get(place).context("the recording has ended")?;
+        let line = self.text.line_at(*start).context("cannot read the recording")?;
         let Line { mut round, same_events, .. } = serde_json::from_slice(&line)
             .with_context(|| format!("round {place} of the recording is damaged"))?;
         if let Some(answer) = &mut round.answer {
@@ -199,7 +204,7 @@ impl Recording {
     pub fn read_up_to(&mut self, place: usize) -> anyhow::Result<Vec<Round>> {
         let place = place.min(self.len().saturating_sub(1));
         let wanted = place.saturating_sub(HISTORY_MAX - WHOLE_EVERY);
-        let begin = (0..=wanted).rev().find(|at| self.lines.get(*at).is_some_and(|(.., head)| head.is_whole));
+        let begin = (0..=wanted).rev().find(|at| self.lines.get(*at).is_some_and(|(_, head)| head.is_whole));
         (begin.unwrap_or(0)..=place).map(|at| self.read(at)).collect()
     }
 }

@@ -1,40 +1,42 @@
-//! Text files as editors and shells save them: with a byte order mark, in UTF-16, with other line ends.
+//! Text files as editors and shells save them. A byte order mark selects UTF-8 or UTF-16, and is left out.
 //!
-//! Invariant: a file in UTF-8 without marks, whose lines end with LF or CRLF, is unchanged. Its reader
-//! accepts both ends, and empty lines. Rejects UTF-16 that is cut or damaged.
+//! Invariant: all bytes of a file without a mark are passed on. Its reader accepts LF and CRLF, and empty
+//! lines. A damaged letter of UTF-16 becomes U+FFFD. Rejects a file whose lines end with CR alone.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 
-/// The byte order mark of UTF-8.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 
-/// Returns whether a file that begins with these bytes has a byte order mark, or is in UTF-16.
-pub fn is_marked(begin: &[u8]) -> bool {
-    begin.starts_with(MARK) || utf16_unit(begin).is_some()
+/// The content of a file, in UTF-8 if it was in UTF-16.
+#[doc(hidden)]
+pub type Reader<R> = DecodeReaderBytes<R, Vec<u8>>;
+
+/// Returns the content of a file or a pipe, as it arrives.
+#[doc(hidden)]
+pub fn reader<R: Read>(input: R) -> Reader<R> {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)
 }
 
-/// Returns the content of a file in UTF-8, without byte order marks. Bytes that are not UTF-8 stay.
+/// Returns whether a file that begins with these bytes has a byte order mark.
+pub fn is_marked(begin: &[u8]) -> bool {
+    matches!(begin, [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
+}
+
+/// Returns all that [`reader`] does.
 ///
 /// # Errors
-/// The file begins like UTF-16, and is not.
+/// Those of [`check_line_ends`].
 pub fn decode(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-    let mut bytes = match utf16_unit(&bytes) {
-        Some(unit) => from_utf16(&bytes, unit)?.into_bytes(),
-        None => bytes,
-    };
-    // Otherwise a comment in the first line would hide all other lines.
-    if !bytes.contains(&b'\n') {
-        bytes.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
-    }
-    // Files that were joined by `cat` have marks at the beginning of later lines, too.
-    let lines = bytes.split_inclusive(|byte| *byte == b'\n');
-    Ok(lines.map(|line| line.strip_prefix(MARK).unwrap_or(line)).collect::<Vec<_>>().concat())
+    let mut text = Vec::new();
+    reader(bytes.as_slice()).read_to_end(&mut text)?;
+    check_line_ends(&text)?;
+    Ok(text)
 }
 
 /// Returns the content of a file as [`decode`] does, as text.
 ///
 /// # Errors
-/// The file is neither UTF-8 nor UTF-16.
+/// Those of [`decode`], or the content is not UTF-8.
 pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
     String::from_utf8(decode(bytes)?).map_err(|error| {
         let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
@@ -43,48 +45,45 @@ pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
     })
 }
 
-/// Returns the function that reads a unit of this file; `None`: it is not UTF-16. Without a mark, the zero
-/// byte of a first letter of ASCII shows the byte order.
-fn utf16_unit(begin: &[u8]) -> Option<fn([u8; 2]) -> u16> {
-    match begin {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(u16::from_be_bytes),
-        _ => None,
+/// Checks that a text is not mistaken for one line. A comment at its begin would hide all the rest, and an
+/// ACL file without users opens the node to everybody.
+///
+/// # Errors
+/// Its lines end with CR alone.
+#[doc(hidden)]
+pub fn check_line_ends(text: &[u8]) -> io::Result<()> {
+    if !text.contains(&b'\n') && text.trim_ascii_end().contains(&b'\r') {
+        return Err(io::Error::new(ErrorKind::InvalidData, "its lines end with CR; save it with LF or CRLF"));
     }
-}
-
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| {
-        io::Error::new(ErrorKind::InvalidData, "it begins like UTF-16, and is not; save the file as UTF-8")
-    })
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TEXT: &str = "# Zürich 🦀\nuser a\n";
+    const TEXT: &str = "# Zürich 🦀\r\nuser a\n";
 
     #[test]
-    fn every_encoding_gives_the_same_text() {
-        for text in [TEXT.to_owned(), format!("\u{feff}{TEXT}"), TEXT.replace('\n', "\r")] {
-            let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
-            for bytes in [text.into_bytes(), little, big] {
-                assert_eq!(decode_text(bytes).unwrap(), TEXT);
+    fn every_encoding_with_a_mark_gives_the_same_text() {
+        for text in [TEXT, ""] {
+            let marked = format!("\u{feff}{text}");
+            let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [text.into(), marked.into_bytes(), little, big] {
+                assert_eq!(decode_text(bytes).unwrap(), text);
             }
         }
-        assert_eq!(decode_text("\u{feff}a\n\u{feff}b".into()).unwrap(), "a\nb");
     }
 
     #[test]
     fn other_bytes_stay_and_damaged_text_is_rejected() {
-        for bytes in [&b""[..], b"a", b"user a ~\xff\xfe\r\n\r\n", b"a\xef\xbb\xbf"] {
+        for bytes in [&b""[..], b"a", b"a\r", b"a\0b\0", b"user a ~\xff\xfe\r\n\r\n", b"a\xef\xbb\xbf"] {
             assert_eq!(decode(bytes.to_vec()).unwrap(), bytes);
         }
-        assert!(decode(b"\xff\xfea\0b".to_vec()).is_err() && decode(b"\xff\xfe\0\xd8".to_vec()).is_err());
-        assert!(decode_text(b"a\nZ\xfcrich".to_vec()).unwrap_err().to_string().contains("line 2"));
+        for bytes in [&b"a\nZ\xfcrich"[..], b"\xef\xbb\xbfa\nZ\xfcrich"] {
+            assert!(decode_text(bytes.to_vec()).unwrap_err().to_string().contains("line 2"));
+        }
+        assert!(decode(b"# Users\ruser a\r".to_vec()).unwrap_err().to_string().contains("LF or CRLF"));
     }
 }

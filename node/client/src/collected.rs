@@ -60,15 +60,15 @@ impl Collected {
     /// The file cannot be read, or is damaged.
     pub fn open(path: &Path) -> anyhow::Result<Option<Self>> {
         let read = || -> io::Result<Option<Vec<u8>>> {
-            let mut file = File::open(path)?;
+            let mut file = saved::reader(File::open(path)?);
             let mut text = Vec::new();
             file.by_ref().take(BEGIN_BYTES).read_to_end(&mut text)?;
-            // An editor or `jq` may have added blanks or a byte order mark, or saved it as UTF-16.
-            if !text.iter().filter(|byte| byte.is_ascii_graphic()).take(MARK.len()).eq(MARK) {
+            // An editor or `jq` may have added blanks.
+            if !text.iter().filter(|byte| !byte.is_ascii_whitespace()).take(MARK.len()).eq(MARK) {
                 return Ok(None);
             }
             file.read_to_end(&mut text)?;
-            saved::decode(text).map(Some)
+            Ok(Some(text))
         };
         let Some(text) = read().with_context(|| format!("cannot read {}", path.display()))? else {
             return Ok(None);

@@ -330,17 +330,8 @@ fn password_of(command: &str) -> anyhow::Result<String> {
         .output()
         .context("cannot start sh for password_command")?;
     ensure!(output.status.success(), "password_command failed ({})", output.status);
-    // A user's password may have been set from the same bytes, so text in UTF-8 stays as it is.
-    let text = String::from_utf8(output.stdout)
-        .or_else(|other| saved::decode_text(other.into_bytes()))
+    let text = std::io::read_to_string(saved::reader(output.stdout.as_slice()))
         .context("password_command printed a password that is no text")?;
-    if text.starts_with('\u{feff}') {
-        let _ = writeln!(
-            std::io::stderr(),
-            "warning: password_command printed a byte order mark; it counts as a part of the password; if \
-             the log-in fails, save the password without it"
-        );
-    }
     text.lines().next().map(str::to_owned).context("password_command printed nothing")
 }
 

@@ -125,8 +125,7 @@ impl Shell<'_> {
     async fn pipe(&mut self) -> anyhow::Result<Exit> {
         let unreadable = |number: u64| format!("cannot read line {number}; it and the rest were not run");
         self.session.learn_members().await;
-        let mut script =
-            block_in_place(|| Script::open(io::stdin().lock())).with_context(|| unreadable(1))?;
+        let mut script = Script::new(io::stdin().lock());
         let mut worst = Exit::Done;
         for number in 1.. {
             let Some(line) = block_in_place(|| script.line()).with_context(|| unreadable(number))? else {

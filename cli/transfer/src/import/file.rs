@@ -8,6 +8,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
+use caskade_api::saved;
 use flate2::read::MultiGzDecoder;
 
 use super::account::Account;
@@ -24,7 +25,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 const END_MARK_LEN: usize = 40;
 const GZIP: &[u8] = b"\x1f\x8b";
 /// Formats that are not read: offset, first bytes, name and remedy.
-const FOREIGN: [(usize, &[u8], &str); 12] = [
+const FOREIGN: [(usize, &[u8], &str); 10] = [
     (0, b"\x28\xb5\x2f\xfd", "compressed by zstd: use `zstd -dc FILE | caskctl import -`"),
     (0, b"\xfd7zXZ\0", "compressed by xz: use `xz -dc FILE | caskctl import -`"),
     (0, b"BZh", "compressed by bzip2: use `bzip2 -dc FILE | caskctl import -`"),
@@ -34,8 +35,6 @@ const FOREIGN: [(usize, &[u8], &str); 12] = [
     (0, b"7z\xbc\xaf\x27\x1c", "a 7z archive: unpack it"),
     (257, b"ustar", "a tar archive: unpack it"),
     (0, b"SQLite format 3", "a database of SQLite: write its rows as JSON lines"),
-    (0, b"\xff\xfe\0\0", "text in UTF-32: save it as UTF-8"),
-    (0, b"\0\0\xfe\xff", "text in UTF-32: save it as UTF-8"),
     (0, b"file ", "the manifest of an append-only file: name its directory"),
 ];
 
@@ -98,9 +97,9 @@ fn read(input: impl Read, replay: &mut Replay, account: &mut Account) -> anyhow:
     if head.starts_with(b"*") || head.starts_with(b"#") {
         return aof::load(input, replay, account);
     }
-    // Byte order marks, the zeros of UTF-16 and empty lines may precede the first record.
-    let first = head.iter().find(|byte| !b"\xef\xbb\xbf\xff\xfe\0 \t\r\n".contains(byte));
-    let is_text = |byte: &u8| !byte.is_ascii_control() || b"\0\t\r\n".contains(byte);
+    (head, input) = peek(saved::reader(input))?;
+    let first = head.trim_ascii_start().first();
+    let is_text = |byte: &u8| !byte.is_ascii_control() || byte.is_ascii_whitespace();
     let mut first_line = head.iter().take_while(|byte| !b"\n{".contains(byte));
     match first {
         None | Some(b'{') => {}
@@ -113,7 +112,7 @@ fn read(input: impl Read, replay: &mut Replay, account: &mut Account) -> anyhow:
              JSON lines of `caskctl export`, each also compressed by gzip"
         ),
     }
-    lines::load(input, &head, &mut replay.stage, account).map(|()| None)
+    lines::load(input, &mut replay.stage, account).map(|()| None)
 }
 
 /// Returns the first bytes, and a reader that begins with them.

@@ -1,4 +1,4 @@
-//! Reads the lines of JSON that `caskctl export` writes, also as editors and shells of Windows save them.
+//! Reads the lines of JSON that `caskctl export` writes.
 //!
 //! Rejects every line that is not exactly a record, so that no other JSON is stored as something else, and a
 //! collection of which a line is missing.
@@ -23,38 +23,22 @@ use crate::output::count;
 /// Longest line of a file in bytes: a value of 64 MiB in which JSON needs six bytes for each.
 const LINE_BYTES_MAX: usize = 400 << 20;
 
-/// Decoder of a unit of UTF-16.
-type Unit = fn([u8; 2]) -> u16;
-
-/// Reads all lines of a file that begins with `head`. Of several lines with one key, the last counts.
-pub(super) fn load(
-    mut lines: impl BufRead,
-    head: &[u8],
-    stage: &mut Stage,
-    account: &mut Account,
-) -> anyhow::Result<()> {
-    let utf_16: Option<Unit> = match head {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    };
+/// Reads all lines of a file. Of several lines with one key, the last counts.
+pub(super) fn load(mut lines: impl BufRead, stage: &mut Stage, account: &mut Account) -> anyhow::Result<()> {
     account.is_lines = true;
     let (mut repeated, spill) = (Counted::default(), Arc::clone(&stage.spill));
     let mut records = Records { spill: &spill, open: None };
     for number in 1_u64.. {
         let wrong = || format!("line {number} is not a record of `caskctl export`");
-        let Some(line) = next_line(&mut lines, utf_16).with_context(wrong)? else { break };
-        // Files that were joined have a byte order mark each. A line may end with CR alone, or with Ctrl-Z.
-        let is_space = |letter: char| letter.is_whitespace() || ['\u{feff}', '\x1a'].contains(&letter);
-        let mut rest = line.trim_matches(is_space);
-        while !rest.is_empty() {
-            let (line, len) = first_line(rest).with_context(wrong)?;
-            if let Some((database, entry)) = records.add(line).with_context(wrong)?
-                && stage.put(database, &entry)?
-            {
-                repeated.add(&entry.key);
-            }
-            rest = rest.get(len..).unwrap_or_default().trim_start_matches(is_space);
+        let Some(text) = next_line(&mut lines).with_context(wrong)? else { break };
+        if text.trim().is_empty() {
+            continue;
+        }
+        let line = parse(text.trim()).with_context(wrong)?;
+        if let Some((database, entry)) = records.add(line).with_context(wrong)?
+            && stage.put(database, &entry)?
+        {
+            repeated.add(&entry.key);
         }
     }
     ensure!(records.open.is_none(), "the file is cut: the last line announces more of its collection");
@@ -65,22 +49,12 @@ pub(super) fn load(
     Ok(())
 }
 
-fn next_line(from: &mut impl BufRead, utf_16: Option<Unit>) -> anyhow::Result<Option<String>> {
-    let too_long = || format!("it has more than {} MiB", LINE_BYTES_MAX >> 20);
-    let Some(decode) = utf_16 else {
-        let mut line = Vec::new();
-        from.take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line)?;
-        ensure!(line.len() <= LINE_BYTES_MAX, too_long());
-        let line = String::from_utf8(line).map_err(|_| anyhow!("it is not UTF-8; save the file as UTF-8"))?;
-        return Ok(Some(line).filter(|line| !line.is_empty()));
-    };
-    let (mut units, mut unit) = (Vec::new(), [0; 2]);
-    while units.last() != Some(&b'\n'.into()) && !from.fill_buf()?.is_empty() {
-        from.read_exact(&mut unit).context("the file ends within a letter of UTF-16")?;
-        units.push(decode(unit));
-        ensure!(units.len() <= LINE_BYTES_MAX, too_long());
-    }
-    Ok(Some(String::from_utf16(&units)?).filter(|line| !line.is_empty()))
+fn next_line(from: &mut impl BufRead) -> anyhow::Result<Option<String>> {
+    let mut line = Vec::new();
+    from.take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line)?;
+    ensure!(line.len() <= LINE_BYTES_MAX, "it has more than {} MiB", LINE_BYTES_MAX >> 20);
+    let line = String::from_utf8(line).map_err(|_| anyhow!("it is not UTF-8; save the file as UTF-8"))?;
+    Ok(Some(line).filter(|line| !line.is_empty()))
 }
 
 /// One line of a file.
@@ -158,12 +132,10 @@ impl Records<'_> {
     }
 }
 
-/// Returns the object at the begin of a text, and its length.
-fn first_line(text: &str) -> anyhow::Result<(Line, usize)> {
+fn parse(text: &str) -> anyhow::Result<Line> {
     // serde would take the elements of an array for the fields.
     ensure!(text.starts_with('{'), "it is no object of JSON");
-    let mut records = serde_json::Deserializer::from_str(text).into_iter::<Line>();
-    let line = match records.next().context("it is empty")? {
+    let line: Line = match serde_json::from_str(text) {
         Ok(line) => line,
         Err(error) if error.is_eof() => {
             bail!("it is cut, or the record has several lines (`jq -c .` joins them)")
@@ -172,7 +144,7 @@ fn first_line(text: &str) -> anyhow::Result<(Line, usize)> {
     };
     ensure!(line.flags <= USER_FLAGS_MAX, "flags has more than 38 bits");
     ensure!(i64::try_from(line.expires_ms).is_ok(), "expires_ms has more than 63 bits");
-    Ok((line, records.byte_offset()))
+    Ok(line)
 }
 
 #[cfg(test)]
@@ -181,7 +153,7 @@ mod tests {
 
     fn first_entry(text: &str) -> anyhow::Result<Entry> {
         let spill = Spill::default();
-        Ok(Records { spill: &spill, open: None }.add(first_line(text)?.0)?.context("it continues")?.1)
+        Ok(Records { spill: &spill, open: None }.add(parse(text)?)?.context("it continues")?.1)
     }
 
     #[test]

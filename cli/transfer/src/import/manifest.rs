@@ -12,6 +12,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use caskade_api::saved;
 
 /// Longest manifest in bytes.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
@@ -64,10 +65,10 @@ fn manifests_in(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 fn listed(manifest: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut text = String::new();
-    File::open(manifest)?.take(MANIFEST_BYTES_MAX + 1).read_to_string(&mut text)?;
+    saved::reader(File::open(manifest)?).take(MANIFEST_BYTES_MAX + 1).read_to_string(&mut text)?;
     ensure!(text.len() as u64 <= MANIFEST_BYTES_MAX, "the manifest has more than {MANIFEST_BYTES_MAX} bytes");
     let (mut files, mut increments) = (Vec::new(), Vec::new());
-    for (at, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
+    for (at, line) in text.lines().map(str::trim).enumerate() {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }

@@ -102,20 +102,27 @@ fn json_lines_are_read_however_they_were_saved() {
         let plain = "{\"key\":\"a\",\"value\":\"\u{10a}\"}\n{\"key\":\"b\",\"value\":{\"hex\":\"ff\"}}\n";
         let windows = format!("\u{feff}\r\n{}\r\n \r\n", plain.replace('\n', "\r\n\r\n"));
         let utf_16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
-        let saved: [Vec<u8>; 6] = [
+        let saved: [Vec<u8>; 4] = [
             windows.clone().into(),
             utf_16(&windows, u16::to_le_bytes),
             utf_16(&windows, u16::to_be_bytes),
-            utf_16(plain, u16::to_le_bytes),
-            plain.replace('\n', "\r").into(),
-            format!("\u{feff}{{\"key\":\"a\",\"value\":\"old\"}}\n\u{feff}{}", plain.trim()).into(),
+            format!("\u{feff}{{\"key\":\"a\",\"value\":\"old\"}}\n{}", plain.trim()).into(),
         ];
         for bytes in saved {
             node.import(0, &[&folder.file("lines", bytes)?]).await?;
             node.has(r"a=\xc4\x8a b=\xff").await?;
             node.run("DEL a b").await?;
         }
-        Ok(())
+        let refused: [(Vec<u8>, &str); 4] = [
+            (utf_16(plain, u16::to_le_bytes), "line 1"),
+            (utf_16(plain, u16::to_be_bytes), "format is unknown"),
+            (plain.replace('\n', "\r").into(), "line 1"),
+            (format!("{plain}\u{feff}{plain}").into(), "line 3"),
+        ];
+        for (bytes, reason) in refused {
+            node.refuses(&["import", &folder.file("lines", bytes)?], reason).await?;
+        }
+        node.has("").await
     });
 }
 

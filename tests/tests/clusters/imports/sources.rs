@@ -89,10 +89,9 @@ fn source_and_standby_get_the_client_certificate_of_their_url() {
             ["client.crt", "client.key", "ca.crt"].map(|name| fs::read_to_string(format!("{dir}/{name}")));
         let pem = parts.into_iter().collect::<Result<String, _>>()?;
         let windows = format!("\u{feff}{}", pem.replace('\n', "\r\n\r\n"));
-        let saved: [Vec<u8>; 4] = [
+        let saved: [Vec<u8>; 3] = [
             windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             windows.into(),
-            pem.replace('\n', "\r").into(),
             format!("key: |\n{}", pem.trim()).replace('\n', " \n\t  ").into(),
         ];
         for bytes in saved {

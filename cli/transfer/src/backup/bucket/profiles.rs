@@ -51,8 +51,7 @@ impl Files {
         // As for AWS's tools, a file that cannot be opened is absent.
         let Ok(bytes) = read(path) else { return Ok(Sections::new()) };
         let wrong = || format!("cannot read the profiles of {path}");
-        let mut sections = parse(&String::from_utf8_lossy(&saved::decode(bytes).with_context(wrong)?))
-            .with_context(wrong)?;
+        let mut sections = parse(&String::from_utf8_lossy(&bytes)).with_context(wrong)?;
         if self.config.as_deref() == Some(path)
             && let Some(default) = sections.remove("profile default")
         {
@@ -63,7 +62,7 @@ impl Files {
 
     fn content(&self, path: &str) -> anyhow::Result<Vec<u8>> {
         if !self.config.iter().chain(&self.credentials).any(|known| known == path) {
-            return read(path).and_then(saved::decode).with_context(|| format!("cannot read {path}"));
+            return read(path).with_context(|| format!("cannot read {path}"));
         }
         let mut lines = Vec::new();
         for (section, settings) in self.sections(path)? {
@@ -83,7 +82,7 @@ impl FileRead for Files {
 
 fn read(path: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
+    saved::reader(File::open(path)?).take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
