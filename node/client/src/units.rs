@@ -3,8 +3,6 @@
 //! Counts use powers of 1000 (`12.3k`), bytes powers of 1024 (`4.50 MiB`). No function fails: a value that is
 //! not a number (such as a division by zero) is shown as `-`.
 
-use std::str::FromStr;
-
 use caskade_api::pressure::MemoryUses;
 pub use caskade_api::{seconds, short};
 use jiff::SignedDuration;
@@ -124,26 +122,6 @@ pub fn date_and_time(time_ms: u64) -> String {
     format!("{year}-{}", time.strftime("%m-%d %T%.3f"))
 }
 
-/// Parses the form of [`date_and_time`]; seconds and their parts may be missing, `T` may replace the space,
-/// and `Z` may follow. `None`: it is no time since 1970.
-pub fn read_date_and_time(text: &str) -> Option<u64> {
-    let (date, time) = text.strip_suffix('Z').unwrap_or(text).split_once([' ', 'T'])?;
-    // jiff's parsers accept other forms: a leap second and an offset, but no field of one digit.
-    let mut date = date.splitn(3, '-');
-    let (year, month, day) = (number(date.next()?)?, number(date.next()?)?, number(date.next()?)?);
-    let (time, millis) = time.split_once('.').unwrap_or((time, "0"));
-    let mut time = time.splitn(3, ':').map(number);
-    let (hour, minute, second) = (time.next()??, time.next()??, time.next().unwrap_or(Some(0))?);
-    let nanos = number::<i32>(&format!("{millis:0<3}"))?.checked_mul(1_000_000)?;
-    let time = DateTime::new(year, month, day, hour, minute, second, nanos).ok()?;
-    time.duration_since(EPOCH).as_millis().try_into().ok()
-}
-
-/// Parses digits without a sign.
-fn number<T: FromStr>(text: &str) -> Option<T> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
-}
-
 /// Returns the same day and time in the 400 years from 1970, because jiff's calendar ends with the year 9999.
 fn within_era(time_ms: u64) -> DateTime {
     EPOCH.saturating_add(SignedDuration::from_millis((time_ms % ERA_MS).cast_signed()))
@@ -176,30 +154,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_read_as_it_is_written() {
-        for time_ms in [0, 951_782_399_001, 951_782_400_000, 1_798_000_000_123, 4_102_444_799_999] {
-            assert_eq!(read_date_and_time(&date_and_time(time_ms)), Some(time_ms));
-        }
-        assert_eq!(read_date_and_time("2000-02-29T23:59Z"), Some(951_868_740_000));
-        assert_eq!(read_date_and_time("2000-02-29 23:59:30.5"), Some(951_868_770_500));
-        for text in
-            ["", "2000-02-29", "2001-02-29 00:00", "2000-13-01 00:00", "1969-12-31 23:59", "2000-1-1 24:00"]
-        {
-            assert_eq!(read_date_and_time(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn times_at_the_ends_of_the_calendar_are_shown_and_read() {
+    fn times_at_the_ends_of_the_calendar_are_shown() {
         assert_eq!(date_and_time(253_402_300_799_999), "9999-12-31 23:59:59.999");
         assert_eq!(date_and_time(253_402_300_800_000), "10000-01-01 00:00:00.000");
         assert_eq!(date_and_time(u64::MAX), "584556019-04-03 14:25:51.615");
-        assert_eq!(read_date_and_time("9999-12-31 23:59:59.999"), Some(253_402_300_799_999));
-        assert_eq!(read_date_and_time("1970-1-1 0:0:1."), Some(1000));
-        for text in ["10000-01-01 00:00", "2000-01-01 00:00:60", "2000-01-01 00:00:00.1000", "2000-1-1 +1:00"]
-        {
-            assert_eq!(read_date_and_time(text), None, "{text}");
-        }
     }
 
     #[test]

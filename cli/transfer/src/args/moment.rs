@@ -4,8 +4,9 @@
 //! in the future, and times that a change of daylight saving time makes ambiguous.
 
 use anyhow::bail;
-use caskade_client::units::{date_and_time, read_date_and_time};
+use caskade_client::units::date_and_time;
 use jiff::Timestamp;
+use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::{Offset, OffsetConflict, TimeZone};
 
@@ -132,11 +133,8 @@ pub fn parse_since(text: &str) -> Result<Moment, String> {
 
 fn parse_date_and_time(text: &str) -> Result<Moment, String> {
     let text = with_attached_zone(text);
-    let Ok(pieces) = Pieces::parse(&text) else {
-        // Numbers without leading zeros, which ISO 8601 forbids.
-        let ms = read_date_and_time(&text).ok_or("is in none of the forms of a time")?;
-        return Ok(Moment::Time { ms, has_zone: text.ends_with('Z') });
-    };
+    let pieces = Pieces::parse(&text).ok().or_else(|| without_leading_zeros(&text));
+    let pieces = pieces.ok_or("is in none of the forms of a time")?;
     let shown = pieces.date().to_datetime(pieces.time().ok_or("has no time of day")?);
     let zone = pieces.to_time_zone().map_err(|_| "names a zone that this machine does not know")?;
     let has_zone = zone.is_some() || pieces.offset().is_some();
@@ -154,6 +152,14 @@ fn parse_date_and_time(text: &str) -> Result<Moment, String> {
     };
     let ms = time.as_millisecond().try_into().map_err(|_| "lies before 1970")?;
     Ok(Moment::Time { ms, has_zone })
+}
+
+/// Parses a time in UTC whose numbers lack their leading zeros, which ISO 8601 forbids.
+fn without_leading_zeros(text: &str) -> Option<Pieces<'static>> {
+    let shown = text.strip_suffix('Z').unwrap_or(text).replace('T', " ");
+    let time = ["%F %T%.f", "%F %R"].into_iter().find_map(|form| DateTime::strptime(form, &shown).ok())?;
+    let pieces = Pieces::from(time);
+    Some(if text.ends_with('Z') { pieces.with_offset(Offset::UTC) } else { pieces })
 }
 
 /// Returns the text with a zone that follows a blank (` UTC`, ` +0900`, ` Asia/Tokyo`) in the form of
@@ -197,6 +203,23 @@ mod tests {
             }
         }
         assert_eq!(resolved("2026-01-31 23:59:00.25+09:00", THEN_MS + 5000, 0), Ok(THEN_MS + 250));
+    }
+
+    #[test]
+    fn a_time_is_read_as_it_is_shown_and_without_leading_zeros() {
+        for ms in [0, 951_782_399_001, 951_782_400_000, 1_798_000_000_123, 4_102_444_799_999] {
+            assert_eq!(parse_moment(&date_and_time(ms)), Ok(Moment::Time { ms, has_zone: false }));
+        }
+        assert_eq!(
+            parse_moment("2000-2-29T23:59Z"),
+            Ok(Moment::Time { ms: 951_868_740_000, has_zone: true })
+        );
+        assert_eq!(parse_moment("1970-1-1 0:0:1.5"), Ok(Moment::Time { ms: 1500, has_zone: false }));
+        let wrong = "|2001-02-29 00:00|2000-13-01 00:00|2000-1-1 24:00|10000-01-01 00:00|2000-1-1 +1:00|\
+            26-1-31 14:59|2026-1-31 23:59+09:00";
+        for text in wrong.split('|') {
+            assert!(parse_moment(text).is_err(), "{text}");
+        }
     }
 
     #[test]
