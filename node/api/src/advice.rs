@@ -290,6 +290,13 @@ mod tests {
     }
 
     #[test]
+    fn shell_words_are_quoted_where_they_must_be() {
+        assert_eq!(quoted("/a/b-c_1.2:3"), "/a/b-c_1.2:3");
+        assert_eq!(quoted("it's"), r"'it'\''s'");
+        assert_eq!(quoted(""), "''");
+    }
+
+    #[test]
     fn lost_node_is_replaced_at_its_addresses_through_a_live_peer() {
         let steps = [
             "caskd --bootstrap 127.0.0.1:7901 --listen 127.0.0.1:7910 --peer-listen 127.0.0.1:7911 \

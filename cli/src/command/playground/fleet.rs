@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use caskade_api::Status;
+use caskade_api::advice::quoted;
 
 use super::ask::{CHECK_EVERY, START_MAX, status};
 use super::caskd::Caskd;
-use super::folder::{Folder, Plan, PlannedNode, quoted};
+use super::folder::{Folder, Plan, PlannedNode};
 use super::process::NodeProcess;
 use crate::args::PlaygroundArgs;
 

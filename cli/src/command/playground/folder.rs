@@ -134,15 +134,6 @@ impl Plan {
     }
 }
 
-/// Quotes a word for a POSIX shell.
-pub(super) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 /// Directory of a playground.
 pub(super) enum Folder {
     /// Removed when this value is dropped.
@@ -317,12 +308,5 @@ mod tests {
         let (_, node) = serde_json::from_str::<Plan>(json).unwrap().with_one_more().unwrap();
         assert!(node.resp.starts_with("127.9.9.9:") && node.resp != "127.9.9.9:7910", "{node:?}");
         assert_ne!(node.peer, "127.9.9.9:7911");
-    }
-
-    #[test]
-    fn shell_words_are_quoted_where_they_must_be() {
-        assert_eq!(quoted("/a/b-c_1.2:3"), "/a/b-c_1.2:3");
-        assert_eq!(quoted("it's"), r"'it'\''s'");
-        assert_eq!(quoted(""), "''");
     }
 }
