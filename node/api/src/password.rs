@@ -61,20 +61,14 @@ impl Secret {
             return parse_argon2(text);
         }
         let mut hash = [0; 32];
-        if text.len() != 2 * hash.len() {
-            return None;
-        }
-        for (byte, pair) in hash.iter_mut().zip(text.chunks_exact(2)) {
-            let &[high, low] = pair else { return None };
-            *byte = hex(high)? << 4 | hex(low)?;
-        }
-        Some(Self::Sha256(hash))
+        hex::decode_to_slice(text, &mut hash).ok()?;
+        (!text.iter().any(u8::is_ascii_uppercase)).then_some(Self::Sha256(hash))
     }
 
     /// Returns the hash as text, as in ACL LIST and in ACL files but without the `#`.
     pub fn text(&self) -> String {
         match self {
-            Self::Sha256(hash) => hash.iter().map(|byte| format!("{byte:02x}")).collect(),
+            Self::Sha256(hash) => hex::encode(hash),
             Self::Argon2(text) => text.clone(),
         }
     }
@@ -105,20 +99,12 @@ fn parse_argon2(text: &[u8]) -> Option<Secret> {
     (bounded && hash.salt.is_some() && hash.hash.is_some()).then(|| Secret::Argon2(text.to_owned()))
 }
 
-fn hex(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    }
-}
-
 /// Creates a password of `bits` random bits, rounded up to whole hexadecimal digits (ACL GENPASS).
 pub fn generate(bits: usize) -> String {
     let digits = bits.div_ceil(4);
     let mut bytes = vec![0; digits.div_ceil(2)];
     OsRng.fill_bytes(&mut bytes);
-    let mut text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut text = hex::encode(bytes);
     text.truncate(digits);
     text
 }
