@@ -26,7 +26,7 @@ pub(crate) async fn run(addr: &Addr, command: &ClusterCommand, out: &mut Output)
         ClusterCommand::Status(_) if out.json => ask(client, "CASK.STATUS", out, status).await,
         ClusterCommand::Status(_) => {
             let answer = members::status(client).await?;
-            out.report(status(&with_conditions(client, answer).await).trim_end())?;
+            out.report(status(&answer).trim_end())?;
             out.flush()?;
             Ok(Exit::Done)
         }
@@ -36,7 +36,6 @@ pub(crate) async fn run(addr: &Addr, command: &ClusterCommand, out: &mut Output)
         }
         ClusterCommand::Ring { partitions, .. } => {
             let status = names(client, out).await;
-            let status = with_conditions(client, status).await;
             ask(client, "CASK.RING", out, |view: &RingView| ring(view, &status, *partitions)).await
         }
         ClusterCommand::Tasks { order: OrderArgs { pause, resume, cancel }, .. } => {
@@ -62,21 +61,6 @@ pub(crate) async fn run(addr: &Addr, command: &ClusterCommand, out: &mut Output)
 /// Returns the status with the names for a table; JSON needs none.
 async fn names(client: &mut Client, out: &Output) -> Status {
     if out.json { Status::default() } else { members::names(client).await }
-}
-
-/// Adds the conditions of the members if the node is of an older release, which answers none.
-async fn with_conditions(client: &mut Client, mut status: Status) -> Status {
-    if status.members.iter().all(|member| !member.condition.is_empty()) {
-        return status;
-    }
-    let nodes = client.question(&redis::cmd("CASK.NODES")).await;
-    let nodes: Nodes = nodes.and_then(|json| client.read(&json)).unwrap_or_default();
-    let known = status.clone();
-    for member in &mut status.members {
-        let age_ms = nodes.nodes.iter().find(|row| row.id == member.id).and_then(|row| row.report_age_ms);
-        member.condition = NodeCondition::of_member(member, age_ms, &known).word().to_owned();
-    }
-    status
 }
 
 /// Returns the line below a table of a node that may have missed changes of the cluster.

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use caskade_api::SettingValue;
-use caskade_kv::refusals::Refused;
 use redis::cmd;
 use serde_json::json;
 
@@ -31,11 +30,11 @@ pub(crate) async fn run(addr: &Addr, command: &ConfigCommand, out: &mut Output) 
             Ok(Exit::yes(!settings.is_empty()))
         }
         ConfigCommand::Set { name, value, save: true, .. } => {
-            change_saved(addr, cmd("CASK.CONFIG").arg("SAVE").arg(name).arg(value)).await?;
+            change(addr, cmd("CASK.CONFIG").arg("SAVE").arg(name).arg(value)).await?;
             report_own(addr, std::slice::from_ref(name), out).await
         }
         ConfigCommand::Reset { names, saved: true, .. } => {
-            change_saved(addr, cmd("CASK.CONFIG").arg("UNSAVE").arg(names)).await?;
+            change(addr, cmd("CASK.CONFIG").arg("UNSAVE").arg(names)).await?;
             report_own(addr, names, out).await
         }
         ConfigCommand::Set { name, value, all: false, .. } => {
@@ -45,11 +44,11 @@ pub(crate) async fn run(addr: &Addr, command: &ConfigCommand, out: &mut Output) 
             Ok(Exit::Done)
         }
         ConfigCommand::Set { name, value, all: true, .. } => {
-            share(addr, cmd("CASK.CONFIG").arg("SET").arg(name).arg(value)).await?;
+            change(addr, cmd("CASK.CONFIG").arg("SET").arg(name).arg(value)).await?;
             report(addr, std::slice::from_ref(name), out).await
         }
         ConfigCommand::Reset { names, saved: false, .. } => {
-            share(addr, cmd("CASK.CONFIG").arg("RESET").arg(names)).await?;
+            change(addr, cmd("CASK.CONFIG").arg("RESET").arg(names)).await?;
             report(addr, names, out).await
         }
         ConfigCommand::Diff { pattern } => diff(addr, pattern, out).await,
@@ -69,21 +68,11 @@ pub(super) async fn ask_all(addr: &Addr, pattern: &str) -> anyhow::Result<Vec<An
     Ok(members::ask(addr, members::up(addr).await?, question).await)
 }
 
-/// Changes the settings that all nodes share.
-async fn share(addr: &Addr, command: &redis::Cmd) -> anyhow::Result<()> {
+/// Sends a change of the shared or the saved settings.
+async fn change(addr: &Addr, command: &redis::Cmd) -> anyhow::Result<()> {
     let done: String = Client::connect(addr).await?.ask(command).await?;
     debug_assert_eq!(done, "OK");
     Ok(())
-}
-
-/// Changes the values that one node keeps over restarts.
-async fn change_saved(addr: &Addr, command: &redis::Cmd) -> anyhow::Result<()> {
-    match Client::connect(addr).await?.ask::<String>(command).await {
-        Err(error) if error.is(Refused::CONFIG_USAGE) => {
-            bail!("this node's version cannot save settings; nothing was changed; upgrade it, or use --all")
-        }
-        done => Ok(done.map(drop)?),
-    }
 }
 
 /// Prints the values that one node uses after a change.

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use caskade_client::scan::{lacks_option, of_all_nodes};
+use caskade_client::scan::of_all_nodes;
 use redis::{Cmd, Value};
 use tokio::time::{Instant, sleep};
 
@@ -26,13 +26,8 @@ pub(crate) async fn run(addr: &Addr, scan: &ScanArgs, out: &mut Output) -> anyho
     let mut cursor = "0".to_owned();
     let (view, mut quoted) = (out.view(scan.raw), 0);
     while left > 0 {
-        let command = step(scan, &cursor);
-        let asking = through_failover(async || match router.ask(&of_all_nodes(&command), None).await {
-            Err(ClientError::Refused { answer, .. }) if lacks_option(&answer) => {
-                router.ask(&command, None).await
-            }
-            answer => answer,
-        });
+        let command = of_all_nodes(&step(scan, &cursor));
+        let asking = through_failover(async || router.ask(&command, None).await);
         let answer = Box::pin(delay::explained(addr, asking)).await?;
         let (next, keys): (String, Vec<Vec<u8>>) = redis::from_redis_value(answer)
             .map_err(|error| ClientError::Unreadable { addr: addr.clone(), cause: error.to_string() })?;

@@ -12,7 +12,6 @@ use caskade_engine::cold::Portion;
 use caskade_engine::options::Budget;
 use caskade_engine::slots::Partition;
 use caskade_engine::{ContentSum, Record, Version};
-use caskade_kv::refusals::Refused;
 use redis::{Cmd, ToRedisArgs, Value};
 
 use crate::client::{Addr, Client, ClientError};
@@ -63,9 +62,8 @@ pub enum Role {
 pub struct Source {
     cluster: Arc<Cluster>,
     clients: BTreeMap<(usize, Role), Client>,
-    /// The options of CASK.CHANGES that are tried, and for each connection how many its node does not know.
-    options: &'static [&'static str],
-    unknown_options: BTreeMap<(usize, Role), usize>,
+    /// The option of CASK.CHANGES that selects the form of the records.
+    form: &'static str,
     /// Nodes that failed.
     failed: BTreeSet<usize>,
     /// Pace of the pages of all sources that [`Source::several`] returned together.
@@ -105,13 +103,14 @@ impl Source {
     /// The node at `addr` does not name the members.
     pub async fn several(addr: &Addr, count: usize, budget: &Budget) -> anyhow::Result<Vec<Self>> {
         let (cluster, budget) = (Arc::new(Cluster::read(addr).await?), budget.clone());
-        let (clients, unknown_options, failed) = Default::default();
-        Ok(vec![Self { cluster, clients, options: &STORED, unknown_options, failed, budget }; count])
+        let source =
+            Self { cluster, clients: BTreeMap::new(), form: STORED, failed: BTreeSet::new(), budget };
+        Ok(vec![source; count])
     }
 
     /// Returns a source whose pages have each string as one record, however it is stored.
     pub fn with_whole_strings(self) -> Self {
-        Self { options: &STORED[1..], ..self }
+        Self { form: "TYPES", ..self }
     }
 
     /// Returns the addresses of the nodes; the last is the given one.
@@ -150,7 +149,7 @@ impl Source {
     }
 
     async fn paced(&mut self, role: Role, partition: Partition, command: &Cmd) -> Result<Page, ClientError> {
-        let page = self.ask(role, partition, (command, true), read_page).await?;
+        let page = self.ask(role, partition, command.clone().arg(self.form), read_page).await?;
         tokio::time::sleep(self.budget.take(cost(&page.records))).await;
         Ok(page)
     }
@@ -167,21 +166,21 @@ impl Source {
         match self.client(node, role).await?.ask::<Option<Vec<(u64, u64, u64)>>>(&command).await {
             Ok(portions) => Ok(portions.into_iter().flatten().map(portion).collect()),
             Err(error) if error.may_pass() => Err(error),
-            // A release does not know the form.
+            // Rounds only save time, and the pages report an error that lasts.
             Err(_) => Ok(Vec::new()),
         }
     }
 
     /// Returns a first, short page of each of these partitions, with one round trip to each primary. Each has
-    /// the version after which its page begins, or `$`. Makes one attempt, and needs nodes that know PAGES:
-    /// where it returns `None`, ask by [`Source::page`].
+    /// the version after which its page begins, or `$`. Makes one attempt: where it returns `None`, ask by
+    /// [`Source::page`].
     pub async fn first_pages(&mut self, asked: &[(Partition, String)]) -> Vec<Option<Page>> {
         let mut by_node = BTreeMap::<usize, (Vec<usize>, redis::Pipeline)>::new();
         for (place, (partition, after)) in asked.iter().enumerate() {
             let (places, commands) = by_node.entry(self.node_for(Role::Primary, *partition)).or_default();
             places.push(place);
             commands.cmd("CASK.CHANGES").arg(partition).arg("FROM").arg(after);
-            commands.arg("COUNT").arg(FIRST_PAGE_RECORDS).arg(STORED[0]);
+            commands.arg("COUNT").arg(FIRST_PAGE_RECORDS).arg(STORED);
         }
         let mut pages = Vec::from_iter(asked.iter().map(|_| None));
         for (node, (places, commands)) in by_node {
@@ -195,8 +194,9 @@ impl Source {
 
     /// Returns a page of a partition's sum, from its primary.
     pub(crate) async fn sum_page(&mut self, turn: Turn) -> Result<SumPage, ClientError> {
-        let page =
-            self.ask(Role::Primary, turn.partition, (turn.command().arg("SUM"), true), read_sum).await?;
+        let page = self
+            .ask(Role::Primary, turn.partition, turn.command().arg("SUM").arg(self.form), read_sum)
+            .await?;
         tokio::time::sleep(self.budget.take(page.bytes + page.sum.keys * RECORD_COST)).await;
         Ok(page)
     }
@@ -204,24 +204,21 @@ impl Source {
     /// Returns the time of the cluster, in milliseconds since 1970.
     pub async fn time_ms(&mut self, partition: Partition) -> Result<u64, ClientError> {
         let read = |answer| redis::from_redis_value(answer).ok().map(in_ms);
-        self.ask(Role::Primary, partition, (&redis::cmd("TIME"), false), read).await
+        self.ask(Role::Primary, partition, &redis::cmd("TIME"), read).await
     }
 
-    /// Returns the epoch of the last change of the databases; 0 for nodes that have only one.
+    /// Returns the epoch of the last change of the databases.
     pub(crate) async fn databases_epoch(&mut self, partition: Partition) -> Result<u64, ClientError> {
         let read = |answer| Some(serde_json::from_slice::<Databases>(&bytes(answer)?).ok()?.epoch);
-        match self.ask(Role::Primary, partition, (&redis::cmd("CASK.DATABASES"), false), read).await {
-            Err(error) if error.is(Refused::UNKNOWN_COMMAND) => Ok(0),
-            epoch => epoch,
-        }
+        self.ask(Role::Primary, partition, &redis::cmd("CASK.DATABASES"), read).await
     }
 
-    /// Asks the node with a copy or, if it fails, other nodes. The flag: the command takes the option TYPES.
+    /// Asks the node with a copy or, if it fails, other nodes.
     async fn ask<T>(
         &mut self,
         role: Role,
         partition: Partition,
-        command: (&Cmd, bool),
+        command: &Cmd,
         read: impl Fn(Value) -> Option<T>,
     ) -> Result<T, ClientError> {
         let mut attempt = 1;
@@ -242,7 +239,6 @@ impl Source {
     /// Ends the connection to a node, and prefers the others from now on.
     pub(crate) fn note_failure(&mut self, (node, role): (usize, Role)) {
         self.clients.remove(&(node, role));
-        self.unknown_options.remove(&(node, role));
         self.failed.insert(node);
     }
 
@@ -277,40 +273,17 @@ impl Source {
     async fn try_node<T>(
         &mut self,
         (node, role): (usize, Role),
-        (command, takes_types): (&Cmd, bool),
+        command: &Cmd,
         read: impl Fn(Value) -> Option<T>,
     ) -> Result<T, ClientError> {
         let mut client = self.client(node, role).await?.clone();
-        let options = if takes_types { self.options } else { &[] };
-        let answer = ask_with_first_known(
-            &mut client,
-            command,
-            options,
-            self.unknown_options.entry((node, role)).or_default(),
-        )
-        .await?;
+        let answer = client.ask(command).await?;
         read(answer).ok_or_else(|| client.unreadable(&"it has another form than this build knows"))
     }
 }
 
-/// The options by which the releases return records as they are stored, the newest first.
-pub const STORED: [&str; 2] = ["PAGES", "TYPES"];
-
-/// Sends a command with the first option that the node knows, or without any. `unknown` counts the others.
-pub async fn ask_with_first_known(
-    client: &mut Client,
-    command: &Cmd,
-    options: &[&str],
-    unknown: &mut usize,
-) -> Result<Value, ClientError> {
-    while let Some(option) = options.get(*unknown) {
-        match client.ask(command.clone().arg(option)).await {
-            Err(error) if error.is(Refused::SYNTAX) => *unknown += 1,
-            answer => return answer,
-        }
-    }
-    client.ask(command).await
-}
+/// The option of CASK.CHANGES for records as they are stored.
+pub const STORED: &str = "PAGES";
 
 pub fn read_page(answer: Value) -> Option<Page> {
     let [up_to, digest, horizon, records] = <[Value; 4]>::try_from(array(answer)?).ok()?;

@@ -15,7 +15,6 @@ use caskade_engine::Record;
 use caskade_engine::slots::Partition;
 use caskade_engine::spaces::TreeId;
 use caskade_kv::collection::Pointer;
-use caskade_kv::refusals::Refused;
 use redis::{Cmd, Value, cmd};
 
 use crate::client::{Addr, Client, ClientError};
@@ -134,8 +133,7 @@ impl Copies {
 
     /// Returns a version of a key, as this node has it.
     pub(crate) async fn record(&mut self, addr: &Addr, key: &[u8], version: u64) -> anyhow::Result<Record> {
-        let found =
-            self.ask_with(addr, cmd("CASK.HISTORY").arg("GET").arg(key).arg(version), &["TYPES"]).await?;
+        let found = self.ask(addr, cmd("CASK.HISTORY").arg("GET").arg(key).arg(version).arg("TYPES")).await?;
         read_record(found).context("the node has removed this version meanwhile; nothing was changed")
     }
 
@@ -194,6 +192,7 @@ impl Copies {
     ) -> anyhow::Result<Page> {
         let mut command = cmd("CASK.HISTORY");
         command.arg("CHANGED").arg(partition).arg(span.after_ms).arg(span.until_ms).arg(prefix).arg(from);
+        command.arg("LATER").arg("TYPES");
         let began = Instant::now();
         loop {
             let answer = self.best_page(partition, span, &command).await;
@@ -221,7 +220,7 @@ impl Copies {
     async fn best_page(&mut self, partition: Partition, span: Span, command: &Cmd) -> anyhow::Result<Page> {
         let (mut best, mut failed, mut is_primary_silent) = (None::<Page>, None, false);
         for addr in self.of(partition) {
-            let page = match self.ask_with(&addr, command, &["LATER", "TYPES"]).await {
+            let page = match self.ask(&addr, command).await {
                 Ok(answer) => read_page(answer).context("the answer of CASK.HISTORY cannot be read")?,
                 Err(error) => {
                     is_primary_silent |= best.is_none();
@@ -248,14 +247,6 @@ impl Copies {
 
     fn of(&self, partition: Partition) -> Vec<Addr> {
         self.nodes.get(usize::from(partition)).cloned().unwrap_or_default()
-    }
-
-    /// Asks with options that a node of an earlier release does not take, and such a node without them.
-    async fn ask_with(&mut self, addr: &Addr, command: &Cmd, options: &[&str]) -> Result<Value, ClientError> {
-        match self.ask(addr, command.clone().arg(options)).await {
-            Err(error) if error.is(Refused::HISTORY_USAGE) => self.ask(addr, command).await,
-            answer => answer,
-        }
     }
 
     async fn ask(&mut self, addr: &Addr, command: &Cmd) -> Result<Value, ClientError> {

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::balancer::Balancer;
-use caskade_tests::conformance::reference::Reference;
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{Builder, Cluster, Python, run_for, tools, with_cluster};
 use redis::cluster::ClusterClientBuilder;
@@ -101,17 +100,6 @@ fn cluster_clients_see_each_key_and_event_once_and_caskctl_sees_all() {
         ensure!(listed.lines().count() == 200, "{listed}");
         let largest = caskctl(&addr, &["bigkeys", "--json", "--max", "256"]).await?.success()?;
         ensure!(largest.matches("key:").count() == 200, "{largest}");
-        Ok(())
-    });
-}
-
-/// A `redis-server` rejects NODES ALL with the words of a node of release 8164da6.
-#[test]
-fn caskctl_scans_a_server_that_lacks_the_option_for_all_nodes() {
-    with_cluster(builder(1), LIMIT, async |_| {
-        let redis = Reference::start_alone().await?;
-        ask(&mut Wire::connect(redis.addr())?, "SET only 1")?;
-        ensure!(caskctl(redis.addr(), &["scan"]).await?.success()?.trim() == "only");
         Ok(())
     });
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use caskade_api::{PlanAnswer, glob};
-use caskade_client::scan::{lacks_option, of_all_nodes};
+use caskade_client::scan::of_all_nodes;
 use caskade_client::slots;
 use redis::aio::MultiplexedConnection;
 use redis::{RedisResult, cmd};
@@ -70,13 +70,7 @@ async fn keys(mut connection: MultiplexedConnection, query: &KeyQuery) -> RedisR
         {
             let mut scan = cmd("SCAN");
             scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(PAGE_KEYS);
-            let (next, keys): (u64, Vec<Vec<u8>>) =
-                match of_all_nodes(&scan).query_async(&mut connection).await {
-                    Err(error) if error.detail().is_some_and(lacks_option) => {
-                        scan.query_async(&mut connection).await?
-                    }
-                    answer => answer?,
-                };
+            let (next, keys): (u64, Vec<Vec<u8>>) = of_all_nodes(&scan).query_async(&mut connection).await?;
             page.keys.extend(keys);
             page.next = (next != 0).then_some(next);
         }

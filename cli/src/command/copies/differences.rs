@@ -11,7 +11,7 @@ use redis::cmd;
 
 use crate::client::{Addr, Client, ClientError};
 use crate::collections::tree_id;
-use crate::partitions::{STORED, ask_with_first_known, read_page};
+use crate::partitions::{STORED, read_page};
 
 /// The live records of some copies of one partition.
 #[derive(Default)]
@@ -31,8 +31,8 @@ impl Differences {
         let (mut copy, mut after) = (HashMap::new(), Some(0));
         while let Some(version) = after {
             let mut command = cmd("CASK.CHANGES");
-            command.arg(partition).arg("FROM").arg(version);
-            let page = read_page(ask_with_first_known(&mut client, &command, &STORED, &mut 0).await?);
+            command.arg(partition).arg("FROM").arg(version).arg(STORED);
+            let page = read_page(client.ask(&command).await?);
             let page = page.ok_or_else(|| client.unreadable(&"it has another form than this build knows"))?;
             page.records.into_iter().for_each(|record| self.note(&mut copy, record));
             after = page.digest.is_none().then_some(page.up_to);

@@ -1,42 +1,24 @@
-//! The program that a playground starts: where it is, and which flags it accepts.
+//! Finds the program that a playground starts.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use anyhow::{Context as _, bail};
 
-use super::ask::START_MAX;
-
-/// An installed `caskd`.
-pub(super) struct Caskd {
-    pub(super) path: PathBuf,
-    /// Whether it accepts `--name`; that of release 8164da6 does not.
-    pub(super) has_names: bool,
-}
-
-impl Caskd {
-    /// Finds `$CASKD`, else the `caskd` in the directory of this program, else the first on `PATH`.
-    pub(super) async fn find() -> anyhow::Result<Self> {
-        let path = match std::env::var_os("CASKD").filter(|named| !named.is_empty()).map(PathBuf::from) {
-            Some(path) if path.is_file() => path,
-            Some(path) => bail!("CASKD is {}, which is not a file; nothing was started", path.display()),
-            None => {
-                // The path has no symbolic links, so a link to caskctl alone finds caskd too.
-                let own = std::env::current_exe()
-                    .context("cannot find the path of caskctl itself; set CASKD to the path of caskd")?;
-                search(&own, &std::env::var_os("PATH").unwrap_or_default())?
-            }
-        };
-        let path = std::path::absolute(&path).context("caskd has no usable path; nothing was started")?;
-        let mut help = tokio::process::Command::new(&path);
-        help.arg("--help").stdin(Stdio::null()).kill_on_drop(true);
-        // If the program does not run, the start of the first node reports why.
-        let help = tokio::time::timeout(START_MAX, help.output()).await.ok().and_then(Result::ok);
-        let has_names = help.is_some_and(|help| String::from_utf8_lossy(&help.stdout).contains("--name "));
-        Ok(Self { path, has_names })
-    }
+/// Returns `$CASKD`, else the `caskd` in the directory of this program, else the first on `PATH`.
+pub(super) fn find() -> anyhow::Result<PathBuf> {
+    let path = match std::env::var_os("CASKD").filter(|named| !named.is_empty()).map(PathBuf::from) {
+        Some(path) if path.is_file() => path,
+        Some(path) => bail!("CASKD is {}, which is not a file; nothing was started", path.display()),
+        None => {
+            // The path has no symbolic links, so a link to caskctl alone finds caskd too.
+            let own = std::env::current_exe()
+                .context("cannot find the path of caskctl itself; set CASKD to the path of caskd")?;
+            search(&own, &std::env::var_os("PATH").unwrap_or_default())?
+        }
+    };
+    std::path::absolute(&path).context("caskd has no usable path; nothing was started")
 }
 
 fn search(own: &Path, folders: &OsStr) -> anyhow::Result<PathBuf> {

@@ -3,6 +3,7 @@
 //! Invariant: `nodes[i]` is the newest process of `plan.nodes[i]`, and a node is in the stored plan before
 //! it starts, so that the next run with the directory starts every member.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -10,7 +11,6 @@ use caskade_api::Status;
 use caskade_api::advice::quoted;
 
 use super::ask::{CHECK_EVERY, START_MAX, status};
-use super::caskd::Caskd;
 use super::folder::{Folder, Plan, PlannedNode};
 use super::process::NodeProcess;
 use crate::args::PlaygroundArgs;
@@ -29,7 +29,7 @@ pub(super) struct Fleet {
     pub(super) nodes: Vec<NodeProcess>,
     pub(super) plan: Plan,
     pub(super) folder: Folder,
-    caskd: Caskd,
+    caskd: PathBuf,
     /// Whether the nodes get [`SAMPLE_SETTINGS`].
     keeps_history: bool,
     /// The setting `redirect` of all nodes, if the user chose one.
@@ -41,7 +41,7 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Creates a fleet without processes. A directory that has samples keeps their history in every run.
     pub(super) fn new(
-        caskd: Caskd,
+        caskd: PathBuf,
         folder: Folder,
         plan: Plan,
         gets_samples: bool,
@@ -137,7 +137,7 @@ impl Fleet {
     /// Returns the shell command that adds one more node.
     pub(super) fn join_command(&self) -> anyhow::Result<String> {
         let (_, node) = self.plan.with_one_more()?;
-        let program = self.caskd.path.display().to_string();
+        let program = self.caskd.display().to_string();
         let words = [program].into_iter().chain(self.flags(&node, &self.plan.nodes));
         Ok(words.map(|word| quoted(&word)).collect::<Vec<_>>().join(" "))
     }
@@ -164,9 +164,7 @@ impl Fleet {
 
     fn flags(&self, node: &PlannedNode, bootstrap: &[PlannedNode]) -> Vec<String> {
         let mut flags = node.flags(self.folder.path(), bootstrap);
-        if self.caskd.has_names {
-            flags.extend(["--name".to_owned(), node.name.clone()]);
-        }
+        flags.extend(["--name".to_owned(), node.name.clone()]);
         if let Some(redirect) = &self.redirect {
             flags.extend(["--redirect".to_owned(), redirect.clone()]);
         }
@@ -183,7 +181,7 @@ impl Fleet {
     }
 
     fn spawn(&self, node: &PlannedNode, flags: &[String]) -> anyhow::Result<NodeProcess> {
-        NodeProcess::start(&self.caskd.path, self.folder.path(), &node.name, flags)
+        NodeProcess::start(&self.caskd, self.folder.path(), &node.name, flags)
     }
 }
 

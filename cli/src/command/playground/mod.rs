@@ -22,7 +22,6 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::ask::CHECK_EVERY;
-use self::caskd::Caskd;
 use self::fleet::Fleet;
 use self::folder::{Folder, Plan};
 use self::ledger::Counts;
@@ -34,7 +33,7 @@ use crate::output::Output;
 /// Starts the cluster, shows the dashboard or waits for a signal, and stops the cluster.
 pub(crate) async fn run(args: &PlaygroundArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let has_dashboard = out.is_terminal && !out.json && !args.no_dashboard;
-    let caskd = Caskd::find().await?;
+    let caskd = caskd::find()?;
     let folder = Folder::open(args.keep.as_deref())?;
     let plan = folder.plan(args.nodes, args.ip)?;
     let mut stop = Stop::new()?;

@@ -1,19 +1,9 @@
 //! Steps of a walk over the keys of the whole cluster.
 
-use caskade_client::scan::{lacks_option, of_all_nodes};
+use caskade_client::scan::of_all_nodes;
 use redis::{Cmd, cmd};
 
 use super::{Client, ClientError};
-
-impl Client {
-    /// Sends a SCAN for the keys of all nodes. Returns the next cursor, and the keys.
-    pub async fn scan(&mut self, scan: &Cmd) -> Result<(String, Vec<Vec<u8>>), ClientError> {
-        match self.ask(&of_all_nodes(scan)).await {
-            Err(ClientError::Refused { answer, .. }) if lacks_option(&answer) => self.ask(scan).await,
-            answer => answer,
-        }
-    }
-}
 
 /// Returns the SCAN for the keys with a prefix.
 pub(crate) fn scan(cursor: &str, prefix: &[u8], count: usize) -> Cmd {
@@ -52,8 +42,8 @@ impl Walk {
         prefix: &[u8],
     ) -> Result<Option<Vec<Vec<u8>>>, ClientError> {
         let Some(scan) = self.cursor.as_ref().map(|at| scan(at, prefix, self.count)) else { return Ok(None) };
-        let (next, keys) =
-            if self.is_cluster { client.scan(&scan).await? } else { client.ask(&scan).await? };
+        let scan = if self.is_cluster { of_all_nodes(&scan) } else { scan };
+        let (next, keys): (String, _) = client.ask(&scan).await?;
         self.cursor = Some(next).filter(|next| next != "0");
         Ok(Some(keys))
     }

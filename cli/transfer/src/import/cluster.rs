@@ -24,7 +24,6 @@ use crate::compare::Compared;
 use crate::compare::dumps::equalities;
 use crate::compare::tolerance::EXPIRY_OFF_MS;
 use crate::load::{Damaged, Existing, load};
-use crate::members;
 use crate::router::Router;
 use crate::write::NotWritten;
 
@@ -62,8 +61,6 @@ pub(super) struct Import {
     pub(super) router: Router,
     /// The pages of the collections that are added.
     pub(super) spill: Arc<Spill>,
-    /// Whether all nodes can hold collections.
-    has_types: bool,
     replace: bool,
     /// Longest key or value in a request to this cluster.
     bytes_max: usize,
@@ -85,11 +82,8 @@ impl Import {
         // For a user who may not read settings, the usual limit counts.
         let setting = client.ask::<(String, usize)>(cmd("CONFIG").arg("GET").arg("proto-max-bulk-len")).await;
         let clock = client.time_ms().await.map_or_else(|error| Clock(Err(error)), Clock::starting_at);
-        // For a user who may not ask, the first collection shows whether the nodes take it.
-        let status = members::status(&mut client).await;
         Ok(Self {
             spill: Arc::default(),
-            has_types: !status.is_ok_and(|status| status.protocol < 2),
             addr: addr.clone(),
             router: Router::to_primaries(addr).await?,
             replace: args.replace,
@@ -133,23 +127,16 @@ impl Import {
         Ok(None)
     }
 
-    /// Returns whether the cluster can hold a collection, and counts the key if not.
-    pub(super) fn holds(&mut self, key: &[u8], kind: Kind) -> bool {
-        if !self.has_types {
-            self.account.skip(Why::Type, kind.name(), key);
-            self.account.note("the cluster holds strings only, until all its nodes are upgraded".to_owned());
-        }
-        self.has_types
-    }
-
     /// Returns whether the cluster can hold a record, and counts the key if not.
     pub(super) fn takes(&mut self, record: &Record) -> bool {
         let len = record.value.as_deref().map_or(0, <[u8]>::len);
         if let Some(head) = record.value.as_ref().filter(|_| caskade_kv::paged::is_paged(record.user_flags)) {
             return self.fits(&record.key, caskade_kv::paged::len(head) as usize);
         }
-        let Some(kind) = Kind::of(record.user_flags) else { return self.fits(&record.key, len) };
-        if !(self.holds(&record.key, kind) && self.fits(&record.key, 0)) {
+        if Kind::of(record.user_flags).is_none() {
+            return self.fits(&record.key, len);
+        }
+        if !self.fits(&record.key, 0) {
             return false;
         }
         let fits = len.max(tree_id(record).map_or(0, |id| self.spill.longest(id))) <= self.bytes_max;

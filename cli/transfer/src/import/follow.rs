@@ -138,7 +138,7 @@ impl<'a> Follower<'a> {
         import.spill = Arc::new(Spill::within(&directory.path));
         let first = server::of_url(&args.source, &mut import.account).await?;
         let source = Arc::new(inspect(&first, &addr).await?.limited_to(&import.account));
-        let Status { cluster_id, protocol, .. } = members::status(&mut Client::connect(&addr).await?).await?;
+        let Status { cluster_id, .. } = members::status(&mut Client::connect(&addr).await?).await?;
         let (scope, slots) = (Scope::of(&import.account), source.fingerprint());
         let new = State { cluster_id, scope, slots, histories: Vec::new(), replicas: BTreeSet::new() };
         let state = directory.state()?.unwrap_or_else(|| new.clone());
@@ -163,8 +163,7 @@ impl<'a> Follower<'a> {
                 .push((Link::start(&source, shard, &directory.path, &args.psync_command, history), timeline));
         }
         let mut shadow = Shadow::new(source, links, import);
-        // Nodes take strings in pages from peer protocol 3 on.
-        shadow.shards.iter_mut().for_each(|shard| shard.replay.stage.keeps_pages = protocol >= 3);
+        shadow.shards.iter_mut().for_each(|shard| shard.replay.stage.keeps_pages = true);
         let (cluster, changes) = (Cluster::new(&addr, &state.cluster_id, None), Changes::all());
         let (progress, checked) = (Progress::new(), Instant::now());
         Ok(Self {

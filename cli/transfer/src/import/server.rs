@@ -193,9 +193,7 @@ async fn by_type(
                 }
             }
             Ok(name) => match Kind::ALL.into_iter().find(|kind| kind.name() == name) {
-                Some(kind) if import.holds(&key, kind) && import.fits(&key, 0) => {
-                    collections.push((key, kind))
-                }
+                Some(kind) if import.fits(&key, 0) => collections.push((key, kind)),
                 Some(_) => {}
                 None => import.account.skip(Why::Type, name, &key),
             },

@@ -11,23 +11,15 @@ use redis::cmd;
 use crate::client::{Addr, Client};
 use crate::members;
 
-/// Version of the peer protocol that has moves.
-const PROTOCOL: u16 = 4;
 /// Time after a move for which its spare database is not used for another one, in milliseconds. A write of
 /// the former mover may still be on its way: this is longer than any `request_timeout_ms`.
 const REST_MS: u64 = 15 * 60_000;
 /// Room that a copy needs in percent of its bytes: it also gets the writes of the move's time.
 const ROOM_PERCENT: u64 = 125;
 
-/// Returns the status of the cluster, if all its nodes are up and know moves.
+/// Returns the status of the cluster, if all its nodes are up.
 pub(super) async fn nodes(addr: &Addr, client: &mut Client) -> anyhow::Result<Status> {
     let status = members::status(client).await?;
-    ensure!(
-        status.protocol >= PROTOCOL,
-        "moving a database needs version {PROTOCOL} of the peer protocol, and the cluster uses version {}; \
-         nothing was changed; upgrade all nodes, and remove their setting protocol_max",
-        status.protocol
-    );
     if let Some(absent) = status.members.iter().find(|member| member.state != "up") {
         bail!(
             "node {} is {}, and a move needs all nodes; nothing was changed; start it, or remove it",

@@ -1,4 +1,5 @@
-//! The tools of release 8164da6 meet collections and databases, and this build's tools meet its nodes.
+//! The tools of release 8164da6 meet collections and databases, and this build's tools meet the nodes of the
+//! last release.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use caskade_tests::{Builder, Cluster, binary, run_for, with_cluster, with_prepar
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::{SECOND, STEP_MAX, UPGRADE_LIMIT, caskctl, program_of, use_release};
+use super::{LAST, SECOND, STEP_MAX, UPGRADE_LIMIT, caskctl, program_of, use_release};
 use crate::backup_types::state::{State, ask, change, ensure_state};
 
 fn words(line: &str) -> Vec<&str> {
@@ -58,8 +59,8 @@ fn caskctl_of_8164da6_rejects_collections_and_databases_and_its_backups_are_cont
 
 #[test]
 #[ignore = "needs the programs of a release: bash tests/releases/run"]
-fn backup_restore_and_undo_of_this_build_work_with_nodes_of_8164da6() {
-    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(SECOND));
+fn backup_restore_and_undo_of_this_build_work_with_nodes_of_the_last_release() {
+    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(LAST));
     let builder = Builder::new(1).variable("CASKADE_HISTORY_KEEP_S", "3600");
     with_prepared(builder, UPGRADE_LIMIT, prepare, async |cluster| {
         let (addr, folder) = (cluster.node(0)?.addr(), tempfile::tempdir()?);
