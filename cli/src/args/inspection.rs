@@ -46,9 +46,6 @@ pub(crate) enum ConfigCommand {
         /// Take back what `config set` gave this node instead, with or without --save.
         #[arg(long)]
         saved: bool,
-        /// Has no effect: a reset is for all nodes, unless it has --saved.
-        #[arg(long, hide = true, conflicts_with = "saved")]
-        all: bool,
     },
     /// Print the settings that are not the same on all nodes.
     #[command(after_help = examples!("config diff", "config diff 'disk*' --json"))]

@@ -33,7 +33,7 @@ pub(crate) async fn run(addr: &Addr, command: &ConfigCommand, out: &mut Output) 
             change(addr, cmd("CASK.CONFIG").arg("SAVE").arg(name).arg(value)).await?;
             report_own(addr, std::slice::from_ref(name), out).await
         }
-        ConfigCommand::Reset { names, saved: true, .. } => {
+        ConfigCommand::Reset { names, saved: true } => {
             change(addr, cmd("CASK.CONFIG").arg("UNSAVE").arg(names)).await?;
             report_own(addr, names, out).await
         }
@@ -47,7 +47,7 @@ pub(crate) async fn run(addr: &Addr, command: &ConfigCommand, out: &mut Output) 
             change(addr, cmd("CASK.CONFIG").arg("SET").arg(name).arg(value)).await?;
             report(addr, std::slice::from_ref(name), out).await
         }
-        ConfigCommand::Reset { names, saved: false, .. } => {
+        ConfigCommand::Reset { names, saved: false } => {
             change(addr, cmd("CASK.CONFIG").arg("RESET").arg(names)).await?;
             report(addr, names, out).await
         }
