@@ -51,38 +51,20 @@ fn failures(model: &Model) -> String {
 
 /// Returns the number of keys in the cluster, and whether it is an estimate.
 ///
-/// Each node counts the keys of which it is the primary. Older nodes count the records of all their copies:
-/// their sum is divided by the average number of in-sync copies per partition on live nodes.
+/// Each node counts the keys of which it is the primary.
 pub fn keys(model: &Model) -> Option<(u64, bool)> {
     let snapshot = model.snapshot.as_ref()?;
     let live = || snapshot.nodes.nodes.iter().filter(|row| row.state != "down" && model.has_figures(row));
-    if let Some(keys) = live().map(|row| row.keys).sum() {
-        let counted: usize = live().map(|row| row.primaries as usize).sum();
-        return Some((keys, counted != model.ring.partitions.len()));
-    }
-    let records: u64 = live().map(|row| row.records_live).sum();
-    let in_sync: u32 = model
-        .ring
-        .shares
-        .iter()
-        .filter(|share| live().any(|row| row.id == share.id))
-        .map(|share| share.in_sync)
-        .sum();
-    let copies = match (model.ring.partitions.len(), in_sync) {
-        (0, _) | (_, 0) => f64::from(snapshot.status.copies_now.max(1)),
-        (partitions, in_sync) => f64::from(in_sync) / partitions as f64,
-    };
-    let status = &snapshot.status;
-    let estimate = status.partitions_moving + status.partitions_under_replicated > 0
-        || live().count() < snapshot.nodes.nodes.len();
-    Some(((records as f64 / copies).round() as u64, estimate))
+    let keys = live().map(|row| row.keys).sum::<Option<u64>>()?;
+    let counted: usize = live().map(|row| row.primaries as usize).sum();
+    Some((keys, counted != model.ring.partitions.len()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::model::{Failure, Snapshot};
-    use caskade_api::{MemberStatus, NodeRow, Nodes, RingShare, RingView, Status};
+    use caskade_api::{MemberStatus, NodeRow, Nodes, Status};
 
     fn cluster(change: impl FnOnce(&mut Status)) -> Model {
         let mut status = Status {
@@ -189,34 +171,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_count_copies_only_once() {
+    fn keys_are_an_estimate_while_a_primary_does_not_report() {
         let mut model = cluster(|_| {});
-        let row = |id: &str| NodeRow {
-            id: id.into(),
-            state: "up".into(),
-            records_live: 600,
-            report_age_ms: Some(1),
-            ..NodeRow::default()
-        };
-        let share = |id: &str, in_sync| RingShare { id: id.into(), in_sync, ..RingShare::default() };
-        if let Some(snapshot) = &mut model.snapshot {
-            snapshot.nodes = Nodes { nodes: vec![row("a"), row("b")], ..Nodes::default() };
+        let row = NodeRow { keys: Some(300), primaries: 1, report_age_ms: Some(1), ..NodeRow::default() };
+        model.snapshot.as_mut().unwrap().nodes.nodes = vec![row; 2];
+        for (partitions, is_estimate) in [(2, false), (3, true)] {
+            model.ring.partitions = vec![Default::default(); partitions];
+            assert_eq!(keys(&model), Some((600, is_estimate)));
         }
-        assert_eq!(
-            keys(&model),
-            Some((600, false)),
-            "without a ring: divided by the present number of copies"
-        );
-        model.ring = RingView {
-            shares: vec![share("a", 2), share("b", 1)],
-            partitions: vec![Default::default(); 2],
-            ..RingView::default()
-        };
-        assert_eq!(
-            keys(&model),
-            Some((800, false)),
-            "with a ring: divided by the in-sync copies per partition"
-        );
     }
 
     #[test]

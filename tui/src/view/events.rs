@@ -56,17 +56,9 @@ fn sign(event: &Event) -> (&'static str, Color) {
     }
 }
 
-/// Draws the panel of the overview: the newest events, without the steps of a copy.
+/// Draws the panel of the overview: the newest events.
 pub(super) fn compact(model: &Model, area: Rect, buf: &mut Buffer) {
-    list(model, title("Events", "newest first, UTC"), |event| !is_step(event), area, buf);
-}
-
-/// Returns whether an event only reports that a copy advances, as nodes of older releases do many times.
-fn is_step(event: &Event) -> bool {
-    let steps = ["became in-sync", "left to make", "all copies from"];
-    event.severity == "info"
-        && event.kind == "migration"
-        && steps.iter().any(|step| event.message.contains(step))
+    list(model, title("Events", "newest first, UTC"), |_| true, area, buf);
 }
 
 /// Draws the panel of the node screen: the newest events of this node.

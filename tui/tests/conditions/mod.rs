@@ -1,7 +1,6 @@
 //! The screens of clusters in trouble, and of nodes with long names or none. The answers are as stale as
 //! those of the oldest release: the last report of a dead node keeps its load.
 
-use caskade_api::Event;
 use caskade_api::doctor::Examined;
 use caskade_tui::details::alerts;
 use caskade_tui::model::{Screen, Snapshot};
@@ -158,17 +157,8 @@ fn longest_names_keep_their_ends_and_leave_room_for_the_rest() {
 }
 
 #[test]
-fn nodes_of_an_older_release_go_by_their_ids_and_their_steps_are_left_out_of_the_overview() {
+fn nodes_without_names_go_by_their_ids() {
     let mut snapshot = common::healthy(&common::addrs(3));
     rename(&mut snapshot, |_| String::new());
-    let message = "128 partitions became in-sync, sum of digests 0000000000000000".to_owned();
-    snapshot.events.push(Event {
-        severity: "info".into(),
-        kind: "migration".into(),
-        message,
-        ..Event::default()
-    });
     assert!(cells(&snapshot, "10.0.0.2:7900").starts_with("● Wz81Lm up"));
-    let has_step = |screen| shown(&watched(&snapshot, screen), 200, 50).contains("digests");
-    assert!(!has_step(Screen::Overview) && has_step(Screen::Events));
 }
