@@ -30,9 +30,10 @@ pub(super) fn alerts(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let texts =
         alert.map(|it| paragraph(&it.cause, theme::muted()).chain(paragraph(&it.remedy, theme::text())));
     let texts: Vec<Line<'_>> = texts.into_iter().flatten().collect();
-    // The commands of a remedy are of use only if they are complete, so it may leave the table one row.
+    // The commands of a remedy are of use only if they are complete, so the table gives way to it.
     let height = u16::try_from(texts.len() + 2).unwrap_or(u16::MAX).max(7);
-    let [top, bottom] = area.layout(&Layout::vertical([Constraint::Min(4), Constraint::Length(height)]));
+    let table = if area.height.saturating_sub(height) < 4 { Constraint::Max(0) } else { Constraint::Min(4) };
+    let [top, bottom] = area.layout(&Layout::vertical([table, Constraint::Length(height)]));
     let figures = format!("of {} checks{}", caskade_api::doctor::checks(), of_asked_nodes(model));
     let words = Words { name: "Alerts", figures, none: "nothing is wrong" };
     let hits = table::draw(model, words, paint_alert, top, buf);
