@@ -97,7 +97,7 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
     let start = start_in_place_of(lost, 0, status);
     let command = replace(&quoted(given_name(lost).unwrap_or(&lost.client_addr)));
     // Its former settings may name no peer, as those of a founder do. It would then not start.
-    let in_place = live_peer(status).filter(|_| status.protocol >= 5).map_or_else(String::new, |peer| {
+    let in_place = live_peer(status).map_or_else(String::new, |peer| {
         format!(
             "\nif only its disk is lost, start it with its settings, an empty data directory and --bootstrap \
              {}: it then takes its place without a command",
@@ -116,7 +116,7 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
 
 /// Returns the running node that is replacing a member at its address, unless keys wait for that member.
 fn successor_of<'a>(lost: &MemberStatus, status: &'a Status) -> Option<&'a MemberStatus> {
-    let is_replaced = lost.leaving && status.protocol >= 5 && status.partitions_unavailable == 0;
+    let is_replaced = lost.leaving && status.partitions_unavailable == 0;
     status.members.iter().find(|new| is_replaced && new.state == "up" && new.client_addr == lost.client_addr)
 }
 
@@ -177,12 +177,10 @@ fn start(flags: &str, ports: Option<Ports>, status: &Status) -> String {
         format!(" --listen {clients} --peer-listen {peers} --http-listen {http}")
     });
     let command = format!("`caskd --bootstrap {}{listen}{flags}`", quoted(&peer));
-    // Releases up to 0.4.0 have only the warning.
-    let has_secret = !status.lacks_secret && !status.warnings.iter().any(|it| it == NO_SECRET_WARNING);
     // The answers of a node do not contain its secret or its passwords.
-    match (has_secret, ports) {
-        (false, Some(_)) => format!("start a new node: {command}"),
-        (true, Some(_)) => format!("start a new node, and add your cluster secret and passwords: {command}"),
+    match (status.lacks_secret, ports) {
+        (true, Some(_)) => format!("start a new node: {command}"),
+        (false, Some(_)) => format!("start a new node, and add your cluster secret and passwords: {command}"),
         (_, None) => {
             format!("start a new node, and add its addresses, cluster secret and passwords: {command}")
         }
@@ -275,7 +273,7 @@ mod tests {
             node_id: member(0).id,
             members: (0..count).map(member).collect(),
             replication_factor: 2,
-            warnings: vec![NO_SECRET_WARNING.into()],
+            lacks_secret: true,
             ..Status::default()
         }
     }
@@ -311,7 +309,7 @@ mod tests {
 
     #[test]
     fn node_on_its_own_machine_passes_on_name_and_zone() {
-        let mut status = Status { warnings: Vec::new(), ..on_one_machine(2) };
+        let mut status = Status { lacks_secret: false, ..on_one_machine(2) };
         status.members[0].peer_addrs.push("/ip6/fd00::1/tcp/7901".into());
         status.members[1].client_addr = "10.0.0.2:7900".into();
         status.members[1].name = "db2".into();
@@ -366,7 +364,7 @@ mod tests {
 
     #[test]
     fn founder_without_its_disk_is_told_to_join_a_live_peer() {
-        let mut status = Status { protocol: 5, ..on_one_machine(3) };
+        let mut status = on_one_machine(3);
         status.members[0].state = "down".into();
         let steps = for_down_node(&status.members[0], &status, &Nodes::default());
         assert!(steps.contains("an empty data directory and --bootstrap 127.0.0.1:7911:"), "{steps}");
