@@ -3,7 +3,7 @@
 #   docker build --tag caskade:0.6.0 --file packaging/Dockerfile .
 #
 # packaging/compose.yaml and packaging/kubernetes.yaml start clusters of it.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --release && mkdir /programs \

@@ -57,7 +57,8 @@ fn main() {
 
 /// Returns the tests that this run skipped, by reason, and removes the list, which also has earlier runs.
 fn take_skips() -> Option<BTreeMap<String, BTreeSet<String>>> {
-    let path = std::env::current_exe().ok()?.parent()?.parent()?.join(SKIPS_FILE);
+    let program = std::env::current_exe().ok()?;
+    let path = program.ancestors().find(|folder| folder.join(".cargo-lock").exists())?.join(SKIPS_FILE);
     let list = std::fs::read_to_string(&path).ok()?;
     drop(std::fs::remove_file(path));
     let this_run = format!("{}\t", std::os::unix::process::parent_id());

@@ -23,7 +23,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests use io_uring, network namespaces and mounts, and keep files in memory.
       options: --init --privileged --shm-size 10g
     steps:

@@ -39,7 +39,7 @@ jobs:
     timeout-minutes: 240
     container:
       # The programs need at least the C library of this system, which is also that of the image.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The profile must cover io_uring.
       options: --init --security-opt seccomp=unconfined
     steps:

@@ -5,8 +5,6 @@
 //! a tombstone that the reader had not received yet; see
 //! [`Store::collected`](crate::replicated::Store::collected).
 
-use std::convert::Infallible;
-
 use crate::cold::ReadAhead;
 use crate::core::Core;
 use crate::data_file::Stored;
@@ -48,7 +46,7 @@ pub(crate) fn readable_changes(
     let mut unreadable = 0;
     let count = |_| {
         unreadable += 1;
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     };
     let Ok(page) = page(core, partition, after, bytes_min, count);
     (page, unreadable)

@@ -48,12 +48,13 @@ pub fn if_cached<T>(walk: impl FnOnce() -> T) -> Option<T> {
     }
 
     let _outer = Outer(MET_COLD.replace(Some(false)));
-    Some(walk()).filter(|_| MET_COLD.get() == Some(false))
+    let walked = walk();
+    (MET_COLD.get() == Some(false)).then_some(walked)
 }
 
 /// Records that were read from disk ahead of their use.
 #[derive(Debug, Default)]
-pub struct Loaded(SmallVec<[(Entry, Stored); 1]>);
+pub struct Loaded(SmallVec<(Entry, Stored), 1>);
 
 impl Loaded {
     /// Reads the records of these entries at once, and adds them.

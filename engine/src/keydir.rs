@@ -245,7 +245,7 @@ impl Keydir {
         self.prefetch_entries(places.clone());
         // Collected first: the locks between two prefetches would keep their page walks from overlapping.
         let entry = |(partition, position)| self.slice(partition).lock().tables.at(position).next().copied();
-        let mut locations: SmallVec<[_; PREFETCH_GROUP]> =
+        let mut locations: SmallVec<_, PREFETCH_GROUP> =
             places.filter_map(entry).map(|entry| entry.location()).collect();
         files.prefetch(&mut locations);
     }

@@ -188,7 +188,7 @@ impl Store {
             let partition = partition_of(key);
             will_read(partition).then(|| (partition, position_of(key)))
         };
-        let places: SmallVec<[_; PREFETCH_GROUP]> = keys.iter().filter_map(place).collect();
+        let places: SmallVec<_, PREFETCH_GROUP> = keys.iter().filter_map(place).collect();
         self.0.keydir.prefetch(&self.0.files, places.iter().copied());
     }
 

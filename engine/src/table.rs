@@ -324,8 +324,7 @@ impl Table {
     fn shift_in(&mut self, at: usize, free: usize, entry: Entry) {
         let mut carried = entry;
         let mut from = at % BLOCK_SLOTS;
-        for block in at / BLOCK_SLOTS..free / BLOCK_SLOTS {
-            let slots = &mut self.blocks[block];
+        for slots in &mut self.blocks[at / BLOCK_SLOTS..free / BLOCK_SLOTS] {
             let last = slots[BLOCK_SLOTS - 1];
             slots.copy_within(from..BLOCK_SLOTS - 1, from + 1);
             slots[from] = carried;

@@ -3,7 +3,6 @@
 //! In the library and not in `main.rs`: the futures of the whole node are compiled in the crate that first
 //! polls them, and would be compiled in each program that does.
 
-use std::convert::Infallible;
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::num::NonZero;
@@ -627,7 +626,7 @@ fn listen_for_http(settings: &Settings) -> anyhow::Result<Option<TcpListener>> {
 }
 
 /// Prints the ready line to standard output once the node serves; never returns.
-async fn announce_when_ready(node: &Node) -> Infallible {
+async fn announce_when_ready(node: &Node) -> ! {
     node.member.wait_until_serving().await;
     founded::warn_of_ignored(node);
     let line = node.ready_line() + "\n";

@@ -4,7 +4,7 @@
 //! build` with the profile and the target directory of the running test. Cargo's own lock serialises test
 //! processes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
 
@@ -36,8 +36,8 @@ pub fn binary(name: &str) -> Result<PathBuf> {
 /// Returns the directory of this build's profile, such as `target/debug`.
 pub(crate) fn profile_folder() -> Result<PathBuf> {
     let exe = std::env::current_exe().context("finding the running test")?;
-    // target/debug/deps/kill_one-0f3a, target/debug/examples/three_nodes
-    let folder = exe.parent().and_then(Path::parent);
+    // Tests and examples lie at different depths below it.
+    let folder = exe.ancestors().find(|folder| folder.join(".cargo-lock").exists());
     Ok(folder.context("the running test is not in a target directory")?.to_owned())
 }
 

@@ -80,7 +80,7 @@ fn add_lines(elements: &[&Value], depth: usize, view: View, text: &mut Vec<u8>) 
 }
 
 fn add_line(line: &[u8], depth: usize, view: View, text: &mut Vec<u8>) {
-    text.extend("  ".repeat(depth).bytes().chain(trimmed(line, view)).chain([b'\n']));
+    text.extend("  ".repeat(depth).bytes().chain(trimmed(line, view)).chain(*b"\n"));
 }
 
 /// Returns the bytes as text without blanks at its end, unless exact bytes are wanted.

@@ -12,8 +12,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 
 use crate::args::CertCommand;
@@ -96,7 +96,7 @@ fn make_signed(
     let ca_key = KeyPair::from_pem(&lines.join("\n"))
         .with_context(|| format!("{} is not a key in PEM; nothing was written", path.display()))?;
     // A signed certificate depends only on the name and the key of the CA; both equal those in ca.crt.
-    let ca = ca_params().self_signed(&ca_key).context("cannot use the CA; nothing was written")?;
+    let ca = Issuer::new(ca_params(), ca_key);
     let key = KeyPair::generate().context("cannot create a key; nothing was written")?;
     let mut params = params(name, days);
     params.subject_alt_names = CertificateParams::new(names)
@@ -105,8 +105,7 @@ fn make_signed(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![usage];
     params.use_authority_key_identifier_extension = true;
-    let cert =
-        params.signed_by(&key, &ca, &ca_key).context("cannot create the certificate; nothing was written")?;
+    let cert = params.signed_by(&key, &ca).context("cannot create the certificate; nothing was written")?;
     Ok(Made { cert: cert.pem(), key: key.serialize_pem() })
 }
 

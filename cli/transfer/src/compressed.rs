@@ -249,8 +249,8 @@ fn read_footer(file: &dyn FileHandle) -> io::Result<Option<(u64, Vec<u64>)>> {
     if crc32fast::hash(&bytes) != u32::from_le_bytes([c0, c1, c2, c3]) {
         return Ok(None);
     }
-    let ends = bytes.chunks_exact(size_of::<u64>()).take(blocks as usize);
-    let ends: Vec<u64> = ends.flat_map(|end| end.try_into().map(u64::from_le_bytes)).collect();
+    let ends = bytes.as_chunks().0.iter().take(blocks as usize);
+    let ends: Vec<u64> = ends.copied().map(u64::from_le_bytes).collect();
     // The checksum matches, so only another program can have written ends that do not grow.
     Ok(ends
         .is_sorted()

@@ -1,6 +1,5 @@
 //! Explains on standard error why a request takes long, from what the node knows of its cluster.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::time::Duration;
 
@@ -48,7 +47,7 @@ pub async fn explained<T>(addr: &Addr, request: impl Future<Output = T>) -> T {
     }
 }
 
-async fn print_causes(addr: &Addr) -> Infallible {
+async fn print_causes(addr: &Addr) -> ! {
     loop {
         if let Some(cause) = Box::pin(cause(addr)).await
             && std::mem::replace(&mut *PRINTED.lock(), cause.clone()) != cause

@@ -253,7 +253,7 @@ pub fn json_bytes(bytes: &[u8]) -> Value {
 /// Formats a table without borders, so that `awk` can read it. A header that begins with `>` aligns right.
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(header.iter().map(|name| name.trim_start_matches('>')));
+    table.load_style(presets::NOTHING).set_header(header.iter().map(|name| name.trim_start_matches('>')));
     let cells = |row: Vec<String>| row.iter().map(|cell| escape::line(cell).into_owned()).collect::<Vec<_>>();
     table.add_rows(rows.into_iter().map(cells));
     for (at, column) in table.column_iter_mut().enumerate() {

@@ -151,7 +151,7 @@ impl FileTable {
 
     /// Lets the count of [`Self::caching_of_changes`] fade, so that a trickle of reads never adds up.
     pub(crate) fn age_changes(&self) {
-        let _ = self.cold_changes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(it / 8 * 7));
+        let _ = self.cold_changes.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(it / 8 * 7));
     }
 
     fn bytes(&self) -> u64 {

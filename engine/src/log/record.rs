@@ -41,7 +41,7 @@ pub(crate) struct Stamp {
 #[must_use = "records become visible when this is published"]
 pub struct Appended {
     /// Nearly all appends have one record, which needs no allocation.
-    pub(crate) records: SmallVec<[AppendedRecord; 1]>,
+    pub(crate) records: SmallVec<AppendedRecord, 1>,
     /// Pin of the records' file; `None` until they are written.
     pub(crate) pin: Option<Pin>,
     /// Number of its chain in the partition of its records.

@@ -65,7 +65,7 @@ impl Part {
         }
         let without_hint = cost + (entries.len() - dense.len()) as u64;
         // The header of a hint is one further read.
-        let by_hint = Some(partitions).filter(|_| without_hint > 2).and_then(|partitions| {
+        let by_hint = (without_hint > 2).then_some(partitions).and_then(|partitions| {
             let hint = open_hint(sources, &file).filter(|hint| hint.has_flags || !needs_flags)?;
             let cost = 2 + partitions.clone().map(|it| hint.bytes_of(it)).sum::<u64>() / BYTES_PER_COST;
             let pays = cost < without_hint.min(cost_max) && GAIN_MIN * cost <= entries.len() as u64;

@@ -34,7 +34,7 @@ impl Prefixes {
         let first = (prefix.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - NUMBER_BITS)) as usize;
         let number = (first..first + TRIES).map(|number| number % NUMBERS).find(|number| {
             let take_if_free = |held| (held == 0).then_some(prefix);
-            let taken = self.0[*number].fetch_update(Ordering::AcqRel, Ordering::Acquire, take_if_free);
+            let taken = self.0[*number].try_update(Ordering::AcqRel, Ordering::Acquire, take_if_free);
             taken.is_ok() || taken == Err(prefix)
         })?;
         Some((fingerprint << NUMBER_BITS | number as u64) << LOW_BITS | low_bits(version))

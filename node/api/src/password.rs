@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-use argon2::password_hash::rand_core::{OsRng, RngCore as _};
-use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
+use argon2::password_hash::phc::PasswordHash;
+use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
 use argon2::{Argon2, Params};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -47,10 +47,9 @@ impl Secret {
     /// Creates an Argon2id hash of a password, with the costs that OWASP recommends (19 MiB, two passes).
     ///
     /// # Errors
-    /// The password is longer than Argon2 takes (4 GiB).
+    /// The password is longer than Argon2 takes (4 GiB), or the system has no random bytes.
     pub fn argon2(password: &[u8]) -> Result<Self, String> {
-        let salt = SaltString::generate(&mut OsRng);
-        let hash = Argon2::default().hash_password(password, &salt).map_err(|error| error.to_string())?;
+        let hash = Argon2::default().hash_password(password).map_err(|error| error.to_string())?;
         Ok(Self::Argon2(hash.to_string()))
     }
 
@@ -91,7 +90,7 @@ impl Secret {
 fn parse_argon2(text: &[u8]) -> Option<Secret> {
     let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= PHC_BYTES_MAX)?;
     let hash = PasswordHash::new(text).ok()?;
-    argon2::Algorithm::try_from(hash.algorithm).ok()?;
+    argon2::Algorithm::try_from(hash.algorithm.as_str()).ok()?;
     let params = Params::try_from(&hash).ok()?;
     let bounded = params.m_cost() <= ARGON2_MEMORY_KIB_MAX
         && params.t_cost() <= ARGON2_PASSES_MAX
@@ -103,7 +102,7 @@ fn parse_argon2(text: &[u8]) -> Option<Secret> {
 pub fn generate(bits: usize) -> String {
     let digits = bits.div_ceil(4);
     let mut bytes = vec![0; digits.div_ceil(2)];
-    OsRng.fill_bytes(&mut bytes);
+    rand::fill(bytes.as_mut_slice());
     let mut text = hex::encode(bytes);
     text.truncate(digits);
     text

@@ -99,7 +99,7 @@ impl Tls {
                 key_path.display()
             )
         })?;
-        CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()).with_context(|| {
+        CertifiedKey::from_der(chain, key, &crate::stream::crypto()).with_context(|| {
             format!("cannot use the certificate {} with the key {}", chain_path.display(), key_path.display())
         })?;
         Ok(Self { ca, own: Some((chain_pem, key_pem)) })

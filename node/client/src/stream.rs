@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -30,6 +31,12 @@ pub async fn open(address: &Address, login: &Login) -> io::Result<Box<dyn Stream
     Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
 }
 
+/// Returns the cryptography of TLS connections.
+#[expect(deprecated, reason = "ring builds everywhere with only a C compiler: see deny.toml")]
+pub fn crypto() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 fn config(tls: &Tls) -> anyhow::Result<ClientConfig> {
     let certificates = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     let mut roots = RootCertStore::empty();
@@ -37,7 +44,7 @@ fn config(tls: &Tls) -> anyhow::Result<ClientConfig> {
         Some(ca) => certificates(ca)?,
         None => rustls_native_certs::load_native_certs().certs,
     });
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(crypto())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
     Ok(match &tls.own {

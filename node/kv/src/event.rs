@@ -137,7 +137,7 @@ impl EventClasses {
     pub fn parse(letters: &[u8]) -> Option<Self> {
         let bits = letters.iter().try_fold(0, |bits, letter| match letter {
             b'A' => Some(ALL.iter().fold(bits, |bits, letter| bits | bit(*letter))),
-            letter => Some(bits | bit(*letter)).filter(|_| LETTERS.contains(letter)),
+            letter => LETTERS.contains(letter).then(|| bits | bit(*letter)),
         });
         bits.map(Self)
     }

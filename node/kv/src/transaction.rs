@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::call::Call;
 use super::{Action, Bitwise, NewEntry, Operation};
@@ -83,11 +83,11 @@ impl Step {
     /// Returns the same, mostly without an allocation.
     #[doc(hidden)]
     #[inline]
-    pub fn few_keys(&self) -> SmallVec<[&Bytes; 2]> {
+    pub fn few_keys(&self) -> SmallVec<&Bytes, 2> {
         match self {
             Self::One(Operation { action: Action::Call(call), .. }) => call.keys().collect(),
-            Self::One(operation) => smallvec![&operation.key],
-            Self::Give { from, to, .. } => smallvec![from, to],
+            Self::One(operation) => SmallVec::from([&operation.key]),
+            Self::Give { from, to, .. } => SmallVec::from([from, to]),
             Self::SetAllIfAbsent(pairs) => pairs.iter().map(|(key, _)| key).collect(),
             Self::Load { entries, .. } => entries.iter().map(|(key, _)| key).collect(),
             Self::Combine { from, to, .. } => from.iter().chain([to]).collect(),

@@ -2,7 +2,6 @@
 //! whether the trouble has ended.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use super::Admin;
@@ -39,7 +38,7 @@ impl CounterAges {
 impl Admin {
     /// Reads the counters every second, for ever. `of_clients` returns the rejected connections and the
     /// delayed log-ins.
-    pub(crate) async fn watch_counters(&self, of_clients: impl Fn() -> (u64, u64)) -> Infallible {
+    pub(crate) async fn watch_counters(&self, of_clients: impl Fn() -> (u64, u64)) -> ! {
         loop {
             let (rejected, throttled) = of_clients();
             for (name, count) in [

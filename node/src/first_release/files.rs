@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use openraft::vote::leader_id_adv::CommittedLeaderId;
 use openraft::{EmptyNode, Membership};
 use serde::{Deserialize, Serialize};
 
@@ -30,8 +31,9 @@ const CREATED_AT: usize = 12;
 const RECORD_MAGIC: [u8; 4] = [0xc7, b'T', b'R', 0x1d];
 const RECORD_HEADER_BYTES: usize = 20;
 
-pub(super) type LogId = openraft::LogId<NodeId>;
-type SnapshotMeta = openraft::SnapshotMeta<NodeId, EmptyNode>;
+type Leader = CommittedLeaderId<u64, NodeId>;
+pub(super) type LogId = openraft::LogId<Leader>;
+type SnapshotMeta = openraft::SnapshotMeta<Leader, Membership<NodeId, EmptyNode>>;
 
 /// An entry with changes of type `C`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

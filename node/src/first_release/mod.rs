@@ -136,7 +136,6 @@ fn convert(
             Payload::Membership(voters) => meta.last_membership = StoredMembership::new(Some(log_id), voters),
         }
     }
-    meta.snapshot_id = format!("{first_later}-{}-migrated", state.epoch);
     let snapshot = meta.last_log_id.map(|_| files::new_snapshot(&meta, &state));
     let snapshot = snapshot.transpose().map_err(damaged(&snapshot_path))?;
     let mut later = Vec::new();

@@ -6,7 +6,6 @@
 //! it dials rarely: another node may have the address by now. A connection suffices for the topology log to
 //! elect. The [`AddressBook`](super::AddressBook) keeps the addresses from the peer's introduction.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ const RECHECK_SERVING: Duration = Duration::from_secs(60);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Dials bootstrap peers until the future is dropped, so that peers reach this node over the connections.
-pub(crate) async fn keep_connected(network: &Network, bootstrap: &[String]) -> Infallible {
+pub(crate) async fn keep_connected(network: &Network, bootstrap: &[String]) -> ! {
     // Only its clock is used.
     let host = &Host::real(Supervisor::default());
     let follow = bootstrap.iter().map(|addr| async move {

@@ -8,7 +8,6 @@
 //! itself, because that would expel a member whose directory may still exist.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -85,7 +84,7 @@ impl Claims {
 
 impl Member {
     /// Claims the addresses of the members that this node does not reach, for as long as it runs.
-    pub(super) async fn claim_addresses(&self, network: &Network) -> Infallible {
+    pub(super) async fn claim_addresses(&self, network: &Network) -> ! {
         let mut rounds = interval(ROUND);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Each address has its own dial, because one that drops all packets must delay no other.

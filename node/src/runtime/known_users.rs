@@ -2,7 +2,6 @@
 //!
 //! The file admits nobody: each log-in is checked again when the start ends.
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use crate::access::Access;
@@ -16,7 +15,7 @@ pub(crate) fn read(data_dir: &Path) -> Vec<u8> {
 }
 
 /// Writes the file whenever the users differ from it.
-pub(crate) async fn keep(data_dir: &Path, access: &Access) -> Infallible {
+pub(crate) async fn keep(data_dir: &Path, access: &Access) -> ! {
     let mut changes = access.changes();
     loop {
         let users = access.users_of_cluster();

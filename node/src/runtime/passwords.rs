@@ -5,7 +5,6 @@
 //! Invariants: a founder commits its user with the founding, so every state that has a second member has it.
 //! The user of a node that left stays until a member commits one: replacing all nodes opens no cluster.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,12 +70,12 @@ impl Node {
     }
 
     /// Keeps this node's default user in the committed state, and logs each new warning about it.
-    pub(super) async fn share_default_user(&self, access: &Access) -> Infallible {
+    pub(super) async fn share_default_user(&self, access: &Access) -> ! {
         // A node that has started without a lease may have checked outdated users.
         self.member.wait_until_serving().await;
         if let Err(refusal) = self.check_requirepass(access) {
             self.lifecycle.refuse(refusal);
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         let mut warned = None;
         loop {

@@ -2,7 +2,6 @@
 //! condition in a sentence (`systemctl status`), and that it is alive. Without a service manager all of this
 //! has no effect.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
@@ -45,10 +44,10 @@ pub(crate) async fn report_start(start: Start) {
 /// Reports the start of the node, then its condition for as long as it runs.
 ///
 /// A node without a lease has started too: a restart would not help it.
-pub(crate) async fn report(node: &Node) -> Infallible {
+pub(crate) async fn report(node: &Node) -> ! {
     notify(&[NotifyState::Ready]);
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     loop {
         let Health { condition, text } = Health::of(&node.admin.status(), &node.admin.nodes(None));

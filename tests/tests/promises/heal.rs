@@ -68,7 +68,7 @@ fn backup_succeeds_with_a_flipped_bit_in_the_active_file_of_either_copy_which_he
                 run_for(command, LIMIT).await?.success()
             };
             backup("create").await?;
-            ensure!(client.ask::<Vec<String>>(redis::cmd("KEYS").arg("*")).await? == [key.clone()]);
+            ensure!(client.ask::<Vec<String>>(redis::cmd("KEYS").arg("*")).await? == [key.as_str()]);
             cluster.wait_event(NODE, "1 records were restored from other copies", HEALED_MAX).await?;
             client.ask::<()>(redis::cmd("DEL").arg(&key)).await?;
             backup("restore").await?;

@@ -2,7 +2,6 @@
 //!
 //! No request waits for a node, so the panel stays current whichever nodes are dead.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use caskade_api::escape;
@@ -74,7 +73,7 @@ impl Director<'_> {
         reports: &watch::Receiver<Report>,
         demands: &watch::Sender<Demand>,
         panels: &watch::Sender<Panel>,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             let report = reports.borrow().clone();
             self.observe(report);

@@ -4,7 +4,6 @@
 //! running nodes, a round reads all keys.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use redis::Value;
@@ -39,7 +38,7 @@ pub(super) struct Report {
 }
 
 /// Runs the load until the future is dropped.
-pub(super) async fn run(mut demands: watch::Receiver<Demand>, reports: watch::Sender<Report>) -> Infallible {
+pub(super) async fn run(mut demands: watch::Receiver<Demand>, reports: watch::Sender<Report>) -> ! {
     let mut load = Load { ledger: Ledger::new(), clients: BTreeMap::new(), voters: Vec::new() };
     let mut tick = tokio::time::interval(Duration::from_secs(1) / ROUNDS_PER_S);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

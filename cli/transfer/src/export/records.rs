@@ -49,7 +49,7 @@ pub(super) fn each(
     for (partition, mut taken) in all_partitions().zip(taken) {
         taken.sort_unstable();
         let is_new = |it: &&Record| taken.binary_search(&(position_of(&it.key) ^ it.version)).is_err();
-        let mut after = Some(0).filter(|_| (taken.len() as u64) < records_of(partition));
+        let mut after = ((taken.len() as u64) < records_of(partition)).then_some(0);
         while let Some(from) = after {
             let (page, unreadable) = store.readable_changes(partition, from, PAGE_BYTES);
             if unreadable > 0 {

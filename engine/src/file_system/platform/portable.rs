@@ -3,7 +3,6 @@
 //!
 //! Syncs need no twin: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::marker::PhantomData;
@@ -58,7 +57,7 @@ pub(crate) mod ring {
 }
 
 /// Reads that need io_uring. No value of this type exists.
-pub(crate) struct OpenReads<T>(Infallible, PhantomData<T>);
+pub(crate) struct OpenReads<T>(!, PhantomData<T>);
 
 impl<T> OpenReads<T> {
     pub(crate) fn new() -> io::Result<Self> {

@@ -5,6 +5,8 @@
 //! either. A node closes a second connection that it dialed itself, so that connections to one peer do not
 //! accumulate.
 
+#![expect(unreachable_code, reason = "the derived behaviour passes on events that cannot exist")]
+
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::io;

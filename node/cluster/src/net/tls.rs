@@ -61,6 +61,7 @@ impl Tls {
 
     fn of(public: &ed25519::PublicKey, secret: &ed25519::SecretKey) -> Result<Self, Error> {
         let cipher_suites = vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256];
+        #[expect(deprecated, reason = "ring builds everywhere with only a C compiler: see deny.toml")]
         let provider = Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() });
         let secret = PrivatePkcs8KeyDer::from([PRIVATE_PREFIX, secret.as_ref()].concat());
         let public = CertificateDer::from([PUBLIC_PREFIX, &public.to_bytes()].concat());

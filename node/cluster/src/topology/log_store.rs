@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, LogState, OptionalSend, RaftLogReader};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
@@ -27,7 +27,7 @@ use super::error::TopologyError;
 use super::files::{self, Kind};
 use super::log_file::{Log, LogFile, Record};
 use super::patience::Patience;
-use super::types::{Entry, LogId, StorageError, StorageIoError, TypeConfig, Vote};
+use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::{codec, state_machine};
 use crate::id::NodeId;
 #[cfg(all(feature = "mutations", debug_assertions))]
@@ -51,7 +51,7 @@ const REWRITE_BYTES_MIN: u64 = 1 << 20;
 /// Work of the writing thread.
 enum Job {
     /// Append entries; report them once they are on disk.
-    Append { bodies: Vec<Vec<u8>>, flushed: LogFlushed<TypeConfig> },
+    Append { bodies: Vec<Vec<u8>>, flushed: IOFlushed<TypeConfig> },
     /// Append a record that need not be durable: after a crash it is derived from other data.
     Note { body: Vec<u8> },
     /// Append a record; report it once it is on disk.
@@ -126,8 +126,8 @@ impl LogStore {
     /// Makes a vote by which `node` leads count as a candidacy, in memory. Returns whether it was one.
     pub(super) fn resign(&self, node: NodeId) -> bool {
         let mut vote = self.vote.lock();
-        let led = vote.filter(|vote| vote.is_committed() && vote.leader_id().voted_for() == Some(node));
-        *vote = led.map(|led| Vote::new(led.leader_id().term, node)).or(*vote);
+        let led = vote.filter(|vote| vote.committed && vote.leader_id.node_id == node);
+        *vote = led.map(|led| Vote::new(led.leader_id.term, node)).or(*vote);
         led.is_some()
     }
 
@@ -219,7 +219,7 @@ struct Writer {
 
 /// Receiver of the outcome once the present batch is on disk.
 enum Waiter {
-    Entries(LogFlushed<TypeConfig>),
+    Entries(IOFlushed<TypeConfig>),
     Record(Done),
 }
 
@@ -285,7 +285,7 @@ impl Writer {
         self.file_bytes.store(self.file.len(), Ordering::Relaxed);
         for waiter in waiting.drain(..) {
             match waiter {
-                Waiter::Entries(flushed) => flushed.log_io_completed(self.outcome()),
+                Waiter::Entries(flushed) => flushed.io_completed(self.outcome()),
                 Waiter::Record(done) => drop(done.send(self.outcome())),
             }
         }
@@ -319,27 +319,26 @@ impl Drop for Writer {
     }
 }
 
-fn write_error(error: impl ToString) -> StorageError {
-    StorageIoError::write_logs(AnyError::error(error)).into()
-}
-
-#[expect(clippy::result_large_err, reason = "it is openraft's error type, and on no path that is hot")]
-fn encode(record: &Record) -> Result<Vec<u8>, StorageError> {
-    codec::encode(record).map_err(write_error)
+fn encode(record: &Record) -> io::Result<Vec<u8>> {
+    codec::encode(record).map_err(io::Error::other)
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         if is_empty(&range) {
             return Ok(Vec::new());
         }
         Ok(self.log.lock().entries.range(range).map(|(_, stored)| stored.entry.clone()).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(*self.vote.lock())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let log = self.log.lock();
         let mut bytes = 0;
         let within = |(at, stored): &(usize, &super::log_file::Stored)| {
@@ -369,7 +368,7 @@ fn is_empty(range: &impl RangeBounds<u64>) -> bool {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let log = self.log.lock();
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
     }
@@ -378,30 +377,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let error = |error: String| StorageIoError::write_vote(AnyError::error(error));
-        let body = codec::encode(vote).map_err(error)?;
-        let save = self.ask(|done| Job::Vote { body, done });
-        self.patience.while_voting(save).await.map_err(|failed| error(failed.to_string()))?;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let body = codec::encode(vote).map_err(io::Error::other)?;
+        self.patience.while_voting(self.ask(|done| Job::Vote { body, done })).await?;
         *self.vote.lock() = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(*self.vote.lock())
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let body = encode(&Record::Committed(committed))?;
         self.log.lock().committed = committed;
-        self.send(Job::Note { body }).await.map_err(write_error)
+        self.send(Job::Note { body }).await
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.log.lock().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -412,25 +405,25 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             for entry in entries {
                 let record = Record::Entry(entry);
                 let body = encode(&record)?;
-                log.perform(record, body.len()).map_err(write_error)?;
+                log.perform(record, body.len()).map_err(io::Error::other)?;
                 bodies.push(body);
             }
         }
-        self.send(Job::Append { bodies, flushed }).await.map_err(write_error)
+        self.send(Job::Append { bodies, flushed }).await
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let record = Record::Truncate(log_id.index);
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let record = Record::Truncate(last.map_or(0, |id| id.index + 1));
         let body = encode(&record)?;
-        self.log.lock().perform(record, 0).map_err(write_error)?;
-        self.ask(|done| Job::Record { body, done }).await.map_err(write_error)
+        self.log.lock().perform(record, 0).map_err(io::Error::other)?;
+        self.ask(|done| Job::Record { body, done }).await
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let record = Record::Purge(log_id);
         let body = encode(&record)?;
-        self.log.lock().perform(record, 0).map_err(write_error)?;
-        self.send(Job::Note { body }).await.map_err(write_error)?;
-        self.shorten().await.map_err(write_error)
+        self.log.lock().perform(record, 0).map_err(io::Error::other)?;
+        self.send(Job::Note { body }).await?;
+        self.shorten().await
     }
 }

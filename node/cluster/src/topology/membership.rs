@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, EmptyNode};
 
 use super::types::Metrics;
@@ -15,18 +16,25 @@ const CATCH_UP_ENTRIES_MAX: u64 = 16;
 impl Topology {
     /// Returns the voters. During a change of the voters, those of both configurations.
     pub fn voters(&self) -> BTreeSet<NodeId> {
-        self.inner.raft.metrics().borrow().membership_config.membership().voter_ids().collect()
+        self.inner.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect()
     }
 
     /// Returns the voter sets, of each of which a majority must agree: two sets during a change of the
     /// voters.
     pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
-        self.inner.raft.metrics().borrow().membership_config.membership().get_joint_config().clone()
+        self.inner.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone()
     }
 
     /// Returns the learners: nodes that receive every entry without voting.
     pub fn learners(&self) -> BTreeSet<NodeId> {
-        self.inner.raft.metrics().borrow().membership_config.membership().learner_ids().collect()
+        self.inner
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .non_write_voter_ids()
+            .collect()
     }
 
     /// Makes exactly `voters` vote, and exactly the other `learners` learn. Works only at the coordinator. A
@@ -68,20 +76,20 @@ impl Topology {
 
     fn taking_part(&self) -> BTreeSet<NodeId> {
         let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         metrics.membership_config.nodes().map(|(node, _)| *node).collect()
     }
 
     fn voters_differ(&self, wanted: &BTreeSet<NodeId>) -> bool {
         let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_joint_config().as_slice() != std::slice::from_ref(wanted)
     }
 
     async fn change(&self, change: ChangeMembers<NodeId, EmptyNode>) -> Result<(), ProposeError> {
         // Former voters stay as learners; the last step removes nodes that must not take part at all.
         let retain = true;
-        let log_id = self.bounded(self.inner.raft.change_membership(change, retain)).await?.log_id;
+        let log_id = self.bounded(|| self.inner.raft.change_membership(change.clone(), retain)).await?.log_id;
         // Wait for the metrics, because the next step reads them.
         let patience = Some(Duration::from_millis(self.inner.config.propose_timeout_ms));
         let seen = |metrics: &Metrics| *metrics.membership_config.log_id() >= Some(log_id);
@@ -99,7 +107,7 @@ impl Topology {
             return Ok(());
         }
         let metrics = self.inner.raft.metrics();
-        let behind = behind(&metrics.borrow(), &nodes);
+        let behind = behind(&metrics.borrow_watched(), &nodes);
         behind.map_or(Ok(()), |node| {
             Err(ProposeError::Refused(format!(
                 "{node} cannot become a voter: it did not catch up in {patience:?}"

@@ -2,8 +2,9 @@
 //!
 //! At most five members vote (see [`choose_voters`]); the others are learners. The leader of the log is the
 //! coordinator. This folder reaches agreement on changes; [`crate::cluster`] decides them. `log_store`,
-//! `log_file`, `state_machine` and `files` store the log in the directory `topology/`, `network` exchanges
-//! its messages, `driver` chooses the voters. `patience` and `runtime` fit an election to slow disks.
+//! `log_file`, `state_machine` and `files` store the log in the directory `topology/`, `network` sends
+//! its messages and `receiver` answers them, `driver` chooses the voters. `patience` fits an election to slow
+//! disks.
 //!
 //! Invariants: a returned or published state is committed. An acknowledged entry is on the disks of a
 //! majority of voters.
@@ -12,6 +13,7 @@
 //! here; the owner of a key decides about the key.
 
 mod agreement;
+mod chunks;
 mod codec;
 mod driver;
 mod error;
@@ -19,11 +21,12 @@ mod files;
 mod log_file;
 mod log_store;
 mod membership;
+mod message;
 mod network;
 mod newer_release;
 mod older_copy;
 mod patience;
-mod runtime;
+mod receiver;
 mod spread;
 mod state_machine;
 mod stopped;
@@ -41,10 +44,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::OptionFuture;
-use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
-use openraft::{EmptyNode, ServerState, SnapshotPolicy};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{
+    ChangeMembershipError, ClientWriteError, ForwardReason, LinearizableReadError, RaftError,
+};
+use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{ReadPolicy, ServerState, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, spawn_blocking};
@@ -64,14 +71,16 @@ pub use self::takeover::NEXT_FOLDER;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
-    network::fuzz(bytes);
+    let _ = message::Request::decode(bytes);
+    let _ = codec::decode::<message::Response>(bytes);
 }
 
+use self::chunks::Assembly;
 use self::log_store::LogStore;
 use self::network::Network;
 use self::state_machine::StateMachine;
 pub use self::types::Proposal;
-use self::types::{Metrics, Raft, Vote};
+use self::types::{Metrics, Raft, TypeConfig, Vote};
 use crate::clock::monotonic_ms;
 use crate::cluster::lease::LastConfirmation;
 use crate::cluster::state::{Change, ClusterState, Verdict};
@@ -84,9 +93,8 @@ pub const PROPOSAL_BYTES_MAX: usize = 1 << 20;
 const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
 /// Entries kept although a snapshot covers them, so that a node that was down briefly needs no snapshot.
 const KEPT_ENTRIES: u64 = 300;
-/// Entries a node may lack before it receives a snapshot instead.
-const LAG_ENTRIES_MAX: u64 = 1000;
-const _: () = assert!(LAG_ENTRIES_MAX > SNAPSHOT_EVERY_ENTRIES, "a snapshot must end the lag");
+/// Pause before a proposal is repeated that a leader could not take yet.
+const RESUBMIT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The lease that the default times of an election suit.
 const USUAL_LEASE_MS: u64 = 2000;
@@ -100,8 +108,8 @@ pub struct TopologyConfig {
     pub dir: PathBuf,
     /// Id of this node: the same at every start with this directory.
     pub node: NodeId,
-    /// Interval of the coordinator's heartbeats. The effective interval is 1.5 times as long, because
-    /// openraft's tick is. Default 250. Must be below [`Self::election_timeout_min_ms`].
+    /// Interval of the coordinator's heartbeats, and time limit of a message with entries. Default 375. Must
+    /// be below [`Self::election_timeout_min_ms`].
     pub heartbeat_ms: u64,
     /// Lower bound of the random part of an election's delay. Default 400.
     ///
@@ -131,7 +139,7 @@ impl TopologyConfig {
         Self {
             dir: dir.into(),
             node,
-            heartbeat_ms: 250,
+            heartbeat_ms: 375,
             election_timeout_min_ms: 400,
             election_timeout_max_ms: 700,
             propose_timeout_ms: 5000,
@@ -160,12 +168,12 @@ impl TopologyConfig {
             election_timeout_min: self.election_timeout_min_ms,
             election_timeout_max: self.election_timeout_max_ms,
             install_snapshot_timeout: 5000,
-            snapshot_max_chunk_size: 1 << 20,
             max_payload_entries: 64,
-            replication_lag_threshold: LAG_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY_ENTRIES),
             max_in_snapshot_log_to_keep: KEPT_ENTRIES,
             purge_batch_size: 64,
+            // A follower that has lost its log, or was restored from a backup, is sent it again.
+            allow_log_reversion: Some(true),
             ..openraft::Config::default()
         };
         config.validate().map_err(|error| TopologyError::Config(error.to_string()))
@@ -199,6 +207,8 @@ struct Inner {
     last_confirmation: Mutex<LastConfirmation>,
     /// The last leader whose entries contradicted the committed ones of this node.
     contradicting: Mutex<Option<NodeId>>,
+    /// The snapshot that is arriving.
+    assembly: Mutex<Assembly>,
     /// Set when the shutdown begins: the log may then stop without an error.
     closing: Arc<AtomicBool>,
     /// Held during a change of voters and learners, so that only one change runs at a time.
@@ -272,6 +282,7 @@ impl Topology {
             closing,
             last_confirmation,
             contradicting: Mutex::default(),
+            assembly: Mutex::default(),
             changing_membership,
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -346,7 +357,7 @@ impl Topology {
     /// elections.
     pub fn leading(&self) -> Option<u64> {
         let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let leads = metrics.state == ServerState::Leader && metrics.running_state.is_ok();
         leads.then_some(metrics.current_term)
     }
@@ -354,7 +365,7 @@ impl Topology {
     /// Returns why the log has stopped on this node, if it has: a disk failure, or [`Self::shutdown`].
     pub fn stopped(&self) -> Option<String> {
         let metrics = self.inner.raft.metrics();
-        let state = &metrics.borrow().running_state;
+        let state = &metrics.borrow_watched().running_state;
         state.as_ref().err().map(ToString::to_string)
     }
 
@@ -371,7 +382,7 @@ impl Topology {
             let why = format!("it has {bytes} bytes, the limit is {PROPOSAL_BYTES_MAX}: split it");
             return Err(ProposeError::Refused(why));
         }
-        let written = self.bounded(self.inner.raft.client_write(proposal)).await?;
+        let written = self.bounded(|| self.inner.raft.client_write(proposal.clone())).await?;
         Ok(Committed { epoch: written.data.epoch, verdicts: written.data.verdicts })
     }
 
@@ -383,12 +394,13 @@ impl Topology {
     pub async fn confirm_leadership(&self) -> Result<(), ProposeError> {
         self.require_coordinator()?;
         // This node is one of the voters that confirm its leadership.
-        let term = self.inner.raft.metrics().borrow().current_term;
+        let term = self.inner.raft.metrics().borrow_watched().current_term;
         self.inner.last_confirmation.lock().note(term, monotonic_ms());
         let patience = Duration::from_millis(self.inner.config.confirm_timeout_ms);
-        match tokio::time::timeout(patience, self.inner.raft.ensure_linearizable()).await {
+        let fresh = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(patience);
+        match tokio::time::timeout(patience, self.inner.raft.ensure_linearizable(fresh)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)))) => {
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {
                 Err(ProposeError::NotCoordinator(to.leader_id))
             }
             Ok(Err(RaftError::APIError(error))) => Err(ProposeError::Unknown(error.to_string())),
@@ -402,24 +414,14 @@ impl Topology {
     pub fn last_confirmed_before(&self, term: u64) -> Option<u64> {
         let metrics = self.inner.raft.metrics();
         // A vote only grows, and is at least the term in the metrics.
-        let promised = metrics.borrow().current_term >= term;
+        let promised = metrics.borrow_watched().current_term >= term;
         promised.then(|| self.inner.last_confirmation.lock().age_before_ms(term, monotonic_ms()))
-    }
-
-    /// Handles one message of a peer's topology log and returns the answer.
-    pub async fn handle(&self, body: Bytes) -> Bytes {
-        let Inner { raft, last_confirmation, newest_leader, .. } = self.inner.as_ref();
-        network::answer(raft, last_confirmation, newest_leader, &self.guard(), &body).await
     }
 
     /// Returns, once, a leader whose entries this node has rejected because they contradict its committed
     /// ones: the log has forked.
     pub fn take_contradicting_leader(&self) -> Option<NodeId> {
         self.inner.contradicting.lock().take()
-    }
-
-    fn guard(&self) -> older_copy::Guard<'_> {
-        older_copy::Guard { log: &self.inner.log, contradicting: &self.inner.contradicting }
     }
 
     /// Leaves the consensus and closes the files. Later requests fail.
@@ -433,7 +435,7 @@ impl Topology {
 
     fn require_coordinator(&self) -> Result<(), ProposeError> {
         let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         match metrics.state {
             ServerState::Shutdown => Err(ProposeError::Stopped),
             ServerState::Leader => Ok(()),
@@ -443,11 +445,20 @@ impl Topology {
         }
     }
 
-    /// Waits for a submitted entry. The outcome of a submitted entry is unknown if the leadership is lost.
-    async fn bounded<T>(
-        &self,
-        submitted: impl Future<Output = Result<T, RaftError<NodeId, ClientWriteError<NodeId, EmptyNode>>>>,
-    ) -> Result<T, ProposeError> {
+    /// Submits an entry and waits for it. Its outcome is unknown if the leadership is lost.
+    async fn bounded<T, F>(&self, submit: impl Fn() -> F) -> Result<T, ProposeError>
+    where
+        F: Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
+    {
+        let submitted = async {
+            loop {
+                match submit().await {
+                    Err(RaftError::APIError(error)) if is_premature(&error) => {}
+                    outcome => break outcome,
+                }
+                tokio::time::sleep(RESUBMIT_PAUSE).await;
+            }
+        };
         let patience = Duration::from_millis(self.inner.config.propose_timeout_ms);
         match tokio::time::timeout(patience, submitted).await {
             Ok(Ok(answer)) => Ok(answer),
@@ -462,6 +473,16 @@ impl Topology {
     }
 }
 
+/// Returns whether a leader has appended nothing because it first awaits a majority: after its election, or
+/// after a pause of the voters.
+fn is_premature(error: &ClientWriteError<TypeConfig>) -> bool {
+    match error {
+        ClientWriteError::ForwardToLeader(to) => to.reason == ForwardReason::LeaseExpired,
+        ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)) => true,
+        _ => false,
+    }
+}
+
 fn open_files(dir: PathBuf, guard: ThreadGuard) -> Result<(LogStore, StateMachine), TopologyError> {
     files::create_directory(&dir).map_err(|error| TopologyError::io("create", &dir, error))?;
     Ok((LogStore::open(&dir, guard)?, StateMachine::open(&dir)?))
@@ -473,7 +494,7 @@ fn open_files(dir: PathBuf, guard: ThreadGuard) -> Result<(LogStore, StateMachin
 /// A leader counts from its first message, in `newest`. The engine reports it only three syncs later, and by
 /// then a node with a slow disk would be declared down, because it has not asked that leader for a lease.
 async fn follow_leader(
-    mut metrics: watch::Receiver<Metrics>,
+    mut metrics: WatchReceiverOf<TypeConfig, Metrics>,
     mut newest: watch::Receiver<Option<Vote>>,
     leader: watch::Sender<Option<NodeId>>,
     closing: Arc<AtomicBool>,
@@ -483,7 +504,7 @@ async fn follow_leader(
             let metrics = metrics.borrow_and_update();
             let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
             let unsaved = newest.borrow_and_update().filter(|vote| *vote > metrics.vote);
-            let now = unsaved.map_or(metrics.current_leader, |vote| vote.leader_id().voted_for());
+            let now = unsaved.map_or(metrics.current_leader, |vote| Some(vote.leader_id.node_id));
             (now.filter(|_| stopped.is_none()), stopped)
         };
         leader.send_if_modified(|known| std::mem::replace(known, now) != now);

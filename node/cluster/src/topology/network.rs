@@ -1,62 +1,37 @@
-//! Messages of the consensus engine between nodes.
+//! The requests of a node's topology log to its peers.
 //!
 //! This module encodes a message; a [`RaftTransport`], which knows the addresses of nodes, carries it. The
-//! receiving side checks a message as far as possible before the engine handles it: the engine trusts its
-//! peers and panics on messages that contradict the protocol.
+//! engine waits for each answer without a limit, so the limits are here.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use openraft::error::{
-    InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable,
-};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, EmptyNode, RaftNetwork, RaftNetworkFactory};
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
-use tokio::time::error::Elapsed;
+use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 
+use super::chunks::Chunk;
 use super::codec;
-use super::older_copy::Guard;
+use super::message::{Appended, Request, Response};
 use super::patience::Patience;
-use super::types::{Raft, TypeConfig, Vote};
-use crate::clock::monotonic_ms;
-use crate::cluster::lease::LastConfirmation;
+use super::types::{Snapshot, TypeConfig, Vote};
 use crate::id::NodeId;
 
 /// Pause before the next attempt to reach an unreachable node.
 const RETRY_MS: u64 = 250;
+/// Time for which a candidate waits for a vote. A voter first syncs twice.
+const VOTE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Carrier of one message to a node and of its answer.
 pub trait RaftTransport: Send + Sync + 'static {
     /// Delivers `body` to `to`, whose node passes it to [`super::Topology::handle`], and returns the result.
     /// The error is the reason why no answer arrived; the node may have received the message nevertheless.
     fn call(&self, to: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-enum Request {
-    Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<NodeId>),
-    Snapshot(InstallSnapshotRequest<TypeConfig>),
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-enum Response {
-    Append(AppendEntriesResponse<NodeId>),
-    Vote(VoteResponse<NodeId>),
-    Snapshot(InstallSnapshotResponse<NodeId>),
-    /// The chunk does not continue the chunks received before.
-    Mismatch(SnapshotMismatch),
-    /// The node cannot answer, for this reason.
-    Refused(String),
 }
 
 /// Factory of connections to the other nodes.
@@ -77,183 +52,110 @@ pub(super) struct Peer {
     patience: Patience,
 }
 
-/// Reason why an exchange returned no answer of the expected kind.
-enum Failure {
-    Unreachable(String),
-    Garbled(String),
-    Late(Elapsed),
-    Mismatch(SnapshotMismatch),
+type Failure = RPCError<TypeConfig>;
+
+/// Returns a failure after which the engine pauses before its next attempt.
+fn unreachable(why: String) -> Failure {
+    Unreachable::from_string(why).into()
 }
 
-impl Failure {
-    fn of(response: Response) -> Self {
-        match response {
-            Response::Refused(why) => Self::Unreachable(why),
-            Response::Mismatch(mismatch) => Self::Mismatch(mismatch),
-            other => Self::Garbled(format!("an answer of another kind: {other:?}")),
-        }
-    }
+fn failed(why: String) -> Failure {
+    NetworkError::from_string(why).into()
+}
 
-    fn rpc_error<E: std::error::Error>(self) -> RPCError<NodeId, EmptyNode, E> {
-        match self {
-            Self::Unreachable(why) => RPCError::Unreachable(Unreachable::new(&AnyError::error(why))),
-            Self::Garbled(why) => RPCError::Network(NetworkError::new(&AnyError::error(why))),
-            Self::Late(elapsed) => RPCError::Network(NetworkError::new(&elapsed)),
-            Self::Mismatch(mismatch) => RPCError::Network(NetworkError::new(&mismatch)),
-        }
+fn unexpected(response: Response) -> Failure {
+    match response {
+        Response::Refused(why) => unreachable(why),
+        other => failed(format!("an unexpected answer: {other:?}")),
     }
 }
 
 impl Peer {
-    async fn exchange(&self, request: Request) -> Result<Response, Failure> {
-        let body = codec::encode(&request).map_err(Failure::Garbled)?;
-        let answer = self.transport.call(self.node, body.into()).await.map_err(Failure::Unreachable)?;
-        codec::decode(&answer).map_err(Failure::Garbled)
+    async fn exchange(&self, request: Request, limit: Duration) -> Result<Response, Failure> {
+        let body = codec::encode(&request).map_err(failed)?;
+        let answer = tokio::time::timeout(limit, self.transport.call(self.node, body.into())).await;
+        let answer = answer.map_err(|late| failed(late.to_string()))?.map_err(unreachable)?;
+        codec::decode(&answer).map_err(failed)
+    }
+
+    /// Returns `vote` if the peer has installed the snapshot, and otherwise its higher vote.
+    async fn send_snapshot(&self, vote: Vote, snapshot: &Snapshot, limit: Duration) -> Result<Vote, Failure> {
+        // The engine counts an installed snapshot as a confirmation of its leader, but a voter notes only
+        // entries and heartbeats as such (rule R9).
+        let heartbeat =
+            AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
+        match self.exchange(Request::Append(heartbeat), limit).await? {
+            Response::Append(Appended::All) => {}
+            Response::Append(Appended::HigherVote(higher)) => return Ok(higher),
+            other => return Err(unexpected(other)),
+        }
+        for chunk in Chunk::split(vote, snapshot) {
+            match self.exchange(Request::Snapshot(chunk), limit).await? {
+                Response::Snapshot(higher) if higher > vote => return Ok(higher),
+                Response::Snapshot(_) => {}
+                other => return Err(unexpected(other)),
+            }
+        }
+        Ok(vote)
     }
 }
 
-type Answer<T, E = openraft::error::Infallible> =
-    Result<T, RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>>;
+impl RaftNetworkV2<TypeConfig> for Peer {
+    type SnapshotData = Vec<u8>;
 
-impl RaftNetwork<TypeConfig> for Peer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Answer<AppendEntriesResponse<NodeId>> {
-        // The engine's runtime waits longer, and one lost message would hold up all heartbeats to this node.
-        let answer = tokio::time::timeout(option.hard_ttl(), self.exchange(Request::Append(rpc))).await;
-        match answer.map_err(Failure::Late).flatten().map_err(Failure::rpc_error)? {
-            Response::Append(answer) => Ok(answer),
-            other => Err(Failure::of(other).rpc_error()),
-        }
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        rpc: InstallSnapshotRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Answer<InstallSnapshotResponse<NodeId>, InstallSnapshotError> {
-        match self.exchange(Request::Snapshot(rpc)).await.map_err(Failure::rpc_error)? {
-            Response::Snapshot(answer) => Ok(answer),
-            Response::Mismatch(mismatch) => {
-                let error = InstallSnapshotError::SnapshotMismatch(mismatch);
-                Err(RemoteError::new(self.node, RaftError::APIError(error)).into())
+    ) -> Result<AppendResult<TypeConfig>, Failure> {
+        let previous = rpc.prev_log_id;
+        let last = rpc.last_log_id();
+        match (self.exchange(Request::Append(rpc), option.hard_ttl()).await?, previous) {
+            (Response::Append(Appended::All), _) => Ok(Ok(last)),
+            (Response::Append(Appended::UpTo(id)), _) if (previous..=last).contains(&id) => Ok(Ok(id)),
+            (Response::Append(Appended::Conflict), Some(log_id)) => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
             }
-            other => Err(Failure::of(other).rpc_error()),
+            (Response::Append(Appended::HigherVote(vote)), _) => Ok(Err(AppendError::HigherVote(vote))),
+            (other, _) => Err(unexpected(other)),
         }
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<NodeId>, _option: RPCOption) -> Answer<VoteResponse<NodeId>> {
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = self.send_snapshot(vote, &snapshot, option.hard_ttl()) => Ok(SnapshotResponse::new(sent?)),
+        }
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, Failure> {
         let asked = Instant::now();
-        let vote = rpc.vote;
-        let last = rpc.last_log_id;
-        match self.exchange(Request::Vote(rpc)).await.map_err(Failure::rpc_error)? {
+        let VoteRequest { vote, last_log_id, .. } = rpc;
+        match self.exchange(Request::Vote { vote, last_log_id }, VOTE_WAIT_MAX).await? {
             Response::Vote(answer) => {
                 if answer.vote_granted {
                     self.patience.granted(asked.elapsed());
-                } else if answer.last_log_id > last {
+                } else if answer.last_log_id > last_log_id {
                     self.patience.behind(vote);
                 }
                 Ok(answer)
             }
-            other => Err(Failure::of(other).rpc_error()),
+            other => Err(unexpected(other)),
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(Duration::from_millis(RETRY_MS)))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(Duration::from_millis(RETRY_MS))))
     }
-}
-
-/// Handles one message of a peer. Rejects invalid messages with the reason; such messages change nothing.
-/// `newest_leader` receives the highest vote by which a peer has sent entries or a heartbeat.
-pub(super) async fn answer(
-    raft: &Raft,
-    last_confirmation: &Mutex<LastConfirmation>,
-    newest_leader: &watch::Sender<Option<Vote>>,
-    guard: &Guard<'_>,
-    body: &[u8],
-) -> Bytes {
-    let guarded = |request: Request| match &request {
-        Request::Append(rpc) => guard.check_append(rpc).map(|()| request),
-        Request::Vote(_) => guard.check_vote().map(|()| request),
-        Request::Snapshot(_) => Ok(request),
-    };
-    let response = match codec::decode(body).and_then(checked).and_then(guarded) {
-        Ok(request) => {
-            if let Request::Append(rpc) = &request {
-                // Note this before the log handles the message: an accepted message confirms its sender (rule
-                // R9).
-                last_confirmation.lock().note(rpc.vote.leader_id().term, monotonic_ms());
-                if guard.log.inspect(|_, vote| Some(rpc.vote) >= vote) {
-                    guard.log.patience.heard_leader();
-                    let vote = Some(rpc.vote);
-                    newest_leader
-                        .send_if_modified(|newest| vote > *newest && std::mem::replace(newest, vote) != vote);
-                }
-            }
-            perform(raft, request).await
-        }
-        Err(why) => Response::Refused(why),
-    };
-    match codec::encode(&response) {
-        Ok(bytes) => bytes.into(),
-        // Send no bytes: the peer cannot decode the empty answer and retries.
-        Err(_) => Bytes::new(),
-    }
-}
-
-/// Decodes arbitrary bytes as a request and as a response.
-#[cfg(any(test, feature = "internals"))]
-pub(super) fn fuzz(bytes: &[u8]) {
-    let _ = codec::decode(bytes).and_then(checked);
-    let _ = codec::decode::<Response>(bytes);
-}
-
-/// Rejects requests that a correct peer never sends.
-fn checked(request: Request) -> Result<Request, String> {
-    match &request {
-        Request::Append(rpc) => {
-            let mut expected = rpc.prev_log_id.map_or(0, |id| id.index.saturating_add(1));
-            for entry in &rpc.entries {
-                if entry.log_id.index != expected {
-                    return Err(format!(
-                        "found entry {} where entry {expected} is expected",
-                        entry.log_id.index
-                    ));
-                }
-                expected = expected.saturating_add(1);
-            }
-        }
-        Request::Snapshot(rpc) => {
-            // The receiver fills its buffer up to the offset: a huge offset would exhaust the memory.
-            let end = rpc.offset.checked_add(rpc.data.len() as u64);
-            if end.is_none_or(|end| end > codec::BYTES_MAX as u64) {
-                return Err(format!("the snapshot exceeds {} bytes", codec::BYTES_MAX));
-            }
-        }
-        Request::Vote(_) => {}
-    }
-    Ok(request)
-}
-
-async fn perform(raft: &Raft, request: Request) -> Response {
-    match request {
-        Request::Append(rpc) => {
-            raft.append_entries(rpc).await.map_or_else(|error| refused(&error), Response::Append)
-        }
-        Request::Vote(rpc) => raft.vote(rpc).await.map_or_else(|error| refused(&error), Response::Vote),
-        Request::Snapshot(rpc) => match raft.install_snapshot(rpc).await {
-            Ok(answer) => Response::Snapshot(answer),
-            Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch))) => {
-                Response::Mismatch(mismatch)
-            }
-            Err(error) => refused(&error),
-        },
-    }
-}
-
-fn refused(error: &impl std::fmt::Display) -> Response {
-    Response::Refused(error.to_string())
 }

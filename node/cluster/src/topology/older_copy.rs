@@ -36,7 +36,7 @@ impl Guard<'_> {
                     || rpc.entries.iter().any(|entry| contradicts(log, entry.log_id, Some(entry))))
         });
         if forks {
-            *self.contradicting.lock() = rpc.vote.leader_id().voted_for();
+            *self.contradicting.lock() = Some(rpc.vote.leader_id.node_id);
             return Err("the entries contradict committed ones: the topology log has forked".to_owned());
         }
         Ok(())
@@ -79,7 +79,7 @@ pub(super) fn stand_again(
             raft.with_raft_state(|state| state.membership_state.effective().voter_ids().count()).await;
         if voters == Ok(1) {
             // An error means that the log has stopped, which its metrics report.
-            drop(raft.trigger().elect().await);
+            drop(raft.trigger().elect(false).await);
         }
     }
 }

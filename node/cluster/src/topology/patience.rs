@@ -7,7 +7,6 @@
 //! A wait only delays a candidacy, by at most [`WAIT_MAX`]. It affects no vote, entry or lease, and no
 //! candidacy that a stopping coordinator asks for.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -108,17 +107,17 @@ impl Patience {
     /// term, because that voter can win only while this node does not raise the term.
     pub(super) fn behind(&self, vote: Vote) {
         self.0.send_modify(|wait| {
-            if vote.leader_id().term > wait.behind_in_term {
+            if vote.leader_id.term > wait.behind_in_term {
                 let first = BEHIND_WAIT + wait.sync() * 2 * SYNCS_OF_AN_ELECTION;
                 wait.extend(first.saturating_mul(2_u32.saturating_pow(wait.behind_terms)));
-                wait.behind_in_term = vote.leader_id().term;
+                wait.behind_in_term = vote.leader_id.term;
                 wait.behind_terms = wait.behind_terms.saturating_add(1);
             }
         });
     }
 
     /// Switches the engine's election timer off during each wait. Never returns.
-    pub(super) async fn restrain(self, raft: Raft) -> Infallible {
+    pub(super) async fn restrain(self, raft: Raft) -> ! {
         let mut waits = self.0.subscribe();
         loop {
             let Wait { until, voting, .. } = *waits.borrow_and_update();

@@ -4,13 +4,13 @@
 //! state at start. A snapshot replaces its predecessor atomically, and never a newer one. Every state is
 //! published as soon as it is applied.
 
-use std::io::Cursor;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -18,9 +18,7 @@ use tokio::sync::watch;
 use super::codec;
 use super::error::TopologyError;
 use super::files::{self, Kind};
-use super::types::{
-    Applied, Entry, LogId, Snapshot, SnapshotMeta, StorageError, StorageIoError, StoredMembership, TypeConfig,
-};
+use super::types::{Applied, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::cluster::state::ClusterState;
 
 /// Name of the snapshot's file.
@@ -50,7 +48,7 @@ impl StoredSnapshot {
     }
 
     fn to_send(&self) -> Snapshot {
-        Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(self.data.clone())) }
+        Snapshot { meta: self.meta.clone(), snapshot: self.data.clone() }
     }
 }
 
@@ -61,8 +59,6 @@ pub(crate) struct StateMachine {
     view: Arc<Mutex<View>>,
     /// The snapshot on disk. Locked while it is written, so that the newest one wins.
     snapshot: Arc<tokio::sync::Mutex<Option<StoredSnapshot>>>,
-    /// Number of snapshots built since the start. It distinguishes two snapshots of the same entry.
-    built: Arc<AtomicU64>,
     published: Arc<watch::Sender<Arc<ClusterState>>>,
 }
 
@@ -90,7 +86,6 @@ impl StateMachine {
             path: Arc::new(path),
             view: Arc::new(Mutex::new(view)),
             snapshot: Arc::new(tokio::sync::Mutex::new(snapshot)),
-            built: Arc::default(),
             published,
         })
     }
@@ -111,62 +106,21 @@ impl StateMachine {
     }
 
     /// Stores `new` as the snapshot, unless the present one is newer; returns the one that is then stored.
-    async fn keep(&self, new: StoredSnapshot) -> Result<StoredSnapshot, StorageError> {
+    async fn keep(&self, new: StoredSnapshot) -> io::Result<StoredSnapshot> {
         let mut present = self.snapshot.lock().await;
         if let Some(present) = present.as_ref()
             && present.meta.last_log_id > new.meta.last_log_id
         {
             return Ok(present.clone());
         }
-        let failed = |error: String| {
-            StorageIoError::write_snapshot(Some(new.meta.signature()), AnyError::error(error))
-        };
-        let body = codec::encode(&new).map_err(failed)?;
+        let body = codec::encode(&new).map_err(io::Error::other)?;
         let path = Arc::clone(&self.path);
-        let written = tokio::task::spawn_blocking(move || files::replace(&path, SNAPSHOT, &body)).await;
-        match written {
-            Ok(Ok(())) => Ok(present.insert(new).clone()),
-            Ok(Err(error)) => Err(failed(error.to_string()).into()),
-            Err(error) => Err(failed(error.to_string()).into()),
-        }
-    }
-}
-
-/// Builds a snapshot of its view.
-pub(crate) struct SnapshotBuilder {
-    machine: StateMachine,
-    view: View,
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
-        let View { state, applied, membership } = &self.view;
-        let data = codec::encode(state.as_ref())
-            .map_err(|error| StorageIoError::read_state_machine(AnyError::error(error)))?;
-        let built = self.machine.built.fetch_add(1, Ordering::Relaxed);
-        let at = applied.map_or_else(|| "none".to_owned(), |id| id.index.to_string());
-        let meta = SnapshotMeta {
-            last_log_id: *applied,
-            last_membership: membership.clone(),
-            snapshot_id: format!("{at}-{}-{built}", state.epoch),
-        };
-        Ok(self.machine.keep(StoredSnapshot { meta, data }).await?.to_send())
-    }
-}
-
-impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotBuilder = SnapshotBuilder;
-
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
-        let view = self.view.lock();
-        Ok((view.applied, view.membership.clone()))
+        tokio::task::spawn_blocking(move || files::replace(&path, SNAPSHOT, &body)).await??;
+        Ok(present.insert(new).clone())
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
-    where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
-    {
+    /// Applies the entries, publishes the state after the last one, and returns the result of each.
+    pub(super) fn apply_all(&self, entries: impl IntoIterator<Item = Entry>) -> Vec<Applied> {
         let mut view = self.view.lock();
         let mut results = Vec::new();
         for entry in entries {
@@ -184,26 +138,56 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             results.push(Applied { epoch: view.state.epoch, verdicts });
         }
         self.publish(&view.state);
-        Ok(results)
+        results
+    }
+}
+
+/// Builds a snapshot of its view.
+pub(crate) struct SnapshotBuilder {
+    machine: StateMachine,
+    view: View,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let View { state, applied, membership } = &self.view;
+        let data = codec::encode(state.as_ref()).map_err(io::Error::other)?;
+        let meta = SnapshotMeta { last_log_id: *applied, last_membership: membership.clone() };
+        Ok(self.machine.keep(StoredSnapshot { meta, data }).await?.to_send())
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Vec<u8>;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let view = self.view.lock();
+        Ok((view.applied, view.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
+    {
+        let (entries, responders): (Vec<Entry>, Vec<_>) = entries.try_collect().await?;
+        for (applied, responder) in self.apply_all(entries).into_iter().zip(responders) {
+            if let Some(responder) = responder {
+                responder.send(applied);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder { machine: self.clone(), view: self.view.lock().clone() }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::new(Cursor::new(Vec::new())))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let received = StoredSnapshot { meta: meta.clone(), data: snapshot.into_inner() };
-        let view = received
-            .view()
-            .map_err(|error| StorageIoError::read_snapshot(Some(meta.signature()), AnyError::error(error)))?;
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: Vec<u8>) -> io::Result<()> {
+        let received = StoredSnapshot { meta: meta.clone(), data };
+        let view = received.view().map_err(io::Error::other)?;
         self.keep(received).await?;
         let mut present = self.view.lock();
         *present = view;
@@ -211,7 +195,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.snapshot.lock().await.as_ref().map(StoredSnapshot::to_send))
     }
 }

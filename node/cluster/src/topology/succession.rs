@@ -19,7 +19,7 @@ impl Topology {
     /// # Errors
     /// [`ProposeError::Stopped`].
     pub async fn stand_for_election(&self) -> Result<(), ProposeError> {
-        self.inner.raft.trigger().elect().await.map_err(|_| ProposeError::Stopped)
+        self.inner.raft.trigger().elect(false).await.map_err(|_| ProposeError::Stopped)
     }
 
     /// At the coordinator: waits until these nodes have every entry, for at most `patience`. A node that

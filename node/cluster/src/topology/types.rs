@@ -1,10 +1,12 @@
 //! Types of the consensus engine's configuration.
 
-use std::io::Cursor;
+use std::fmt;
 
 use openraft::EmptyNode;
+use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
+use super::state_machine::StateMachine;
 use crate::cluster::state::{Change, ClusterState, Verdict};
 use crate::id::{Epoch, NodeId};
 
@@ -15,21 +17,17 @@ openraft::declare_raft_types!(
         R = Applied,
         NodeId = NodeId,
         Node = EmptyNode,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = super::runtime::Runtime,
 );
 
-pub(super) type Raft = openraft::Raft<TypeConfig>;
-pub(super) type Entry = openraft::Entry<TypeConfig>;
-pub(super) type LogId = openraft::LogId<NodeId>;
-pub(super) type Vote = openraft::Vote<NodeId>;
-pub(super) type StoredMembership = openraft::StoredMembership<NodeId, EmptyNode>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<NodeId, EmptyNode>;
-pub(super) type Snapshot = openraft::Snapshot<TypeConfig>;
-pub(super) type StorageError = openraft::StorageError<NodeId>;
-pub(super) type StorageIoError = openraft::StorageIOError<NodeId>;
-pub(super) type Metrics = openraft::RaftMetrics<NodeId, EmptyNode>;
+pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(super) type Entry = alias::EntryOf<TypeConfig>;
+pub(super) type LogId = alias::LogIdOf<TypeConfig>;
+pub(super) type Vote = alias::VoteOf<TypeConfig>;
+pub(super) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
+pub(super) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+/// Its data are the encoded [`ClusterState`].
+pub(super) type Snapshot = alias::SnapshotOf<TypeConfig, Vec<u8>>;
+pub(super) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// The changes of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +45,12 @@ pub struct Proposal {
 impl From<Vec<Change>> for Proposal {
     fn from(changes: Vec<Change>) -> Self {
         Self { changes, elected: None }
+    }
+}
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} changes", self.changes.len())
     }
 }
 

@@ -41,7 +41,7 @@ impl Position {
     pub(super) fn geohash(self) -> Vec<u8> {
         const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let number = Cell { row: index(self.latitude, 90.0, LEVEL_MAX), ..Cell::finest(self) }.number();
-        (0..10).map(|place| DIGITS[(number >> (47 - 5 * place)) as usize % 32]).chain([b'0']).collect()
+        (0..10).map(|place| DIGITS[(number >> (47 - 5 * place)) as usize % 32]).chain(*b"0").collect()
     }
 }
 

@@ -11,7 +11,7 @@ use caskade_engine::replicated::{Store, position_of};
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, origin_key};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::cells::{Cells, PrimaryState, Role};
 use super::execute::Readable;
@@ -20,10 +20,10 @@ use crate::kv::{Action, Operation};
 use crate::partition::{Phase, all_slot_keys, is_journal, journal_key};
 
 /// Returns the keys to load for one that an execution has reported as cold. Reads no disk.
-pub(super) fn keys_to_load(engine: &Store, cold: Bytes) -> SmallVec<[Bytes; 1]> {
+pub(super) fn keys_to_load(engine: &Store, cold: Bytes) -> SmallVec<Bytes, 1> {
     let has_slots = is_journal(&cold) && engine.is_live(&cold);
     let slots = has_slots.then(|| all_slot_keys(partition_of(&cold))).into_iter().flatten();
-    let mut keys: SmallVec<[Bytes; 1]> = smallvec![cold];
+    let mut keys: SmallVec<Bytes, 1> = SmallVec::from([cold]);
     keys.extend(slots.filter(|slot| engine.is_live(slot)));
     keys
 }

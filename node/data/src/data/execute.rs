@@ -470,10 +470,10 @@ impl Cells {
             Here { readable: Readable::Cache, memory: Metering::of_reads(&self.shared.pool), ..here };
         let (mut answers, mut bytes) = (Vec::with_capacity(asked.clone().count()), 0);
         loop {
-            let group: SmallVec<[_; PREFETCH_GROUP]> = asked.by_ref().take(PREFETCH_GROUP).collect();
+            let group: SmallVec<_, PREFETCH_GROUP> = asked.by_ref().take(PREFETCH_GROUP).collect();
             let Some((_, first)) = group.first().filter(|_| bytes < bytes_max) else { break };
             let reads = matches!(first, Look::Read { .. });
-            self.prefetch(&SmallVec::<[_; PREFETCH_GROUP]>::from_iter(group.iter().map(|it| it.0)), reads);
+            self.prefetch(&SmallVec::<_, PREFETCH_GROUP>::from_iter(group.iter().map(|it| it.0)), reads);
             for (key, look) in group {
                 here.partition = partition_of(key);
                 let seen = self
@@ -501,7 +501,7 @@ impl Cells {
     ) -> usize {
         let (view, own) = (self.shared.view.load(), Some(self.shared.node));
         let partitions = keys.iter().map(|key| partition_of(key));
-        let partitions: SmallVec<[_; PREFETCH_GROUP]> =
+        let partitions: SmallVec<_, PREFETCH_GROUP> =
             partitions.take_while(|it| view.primaries[usize::from(*it)] == own).collect();
         if partitions.is_empty() {
             return 0;

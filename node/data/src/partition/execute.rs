@@ -12,7 +12,7 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, is_internal};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::origin::Cause;
 use super::pending::Records;
@@ -349,7 +349,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         let records = match effect {
             Effect::Nothing => Records::new(),
-            effect => smallvec![record(key.clone(), effect)],
+            effect => SmallVec::from([record(key.clone(), effect)]),
         };
         if let Ok(Outcome::Stamped(stamped)) = &mut result {
             self.stamp(node, key, expired, stamped)?;

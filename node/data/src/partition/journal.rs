@@ -204,7 +204,7 @@ impl Locks {
     /// Returns the journal's record. If no transaction is prepared or committed, returns a tombstone.
     pub(super) fn journal(&self, partition: Partition, urgency: Urgency) -> Record {
         let is_inline = |held: &&Held| held.is_in_journal() && held.slot.is_none();
-        let entries = SmallVec::<[&Held; 8]>::from_iter(self.held.iter().filter(is_inline));
+        let entries = SmallVec::<&Held, 8>::from_iter(self.held.iter().filter(is_inline));
         let slots = Vec::from_iter(self.slots());
         let value = (!entries.is_empty() || !slots.is_empty()).then(|| encode(&slots, &entries, urgency));
         record_of(journal_key(partition), value)
@@ -286,12 +286,12 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
 
 /// A value that is being encoded. Most are short, and then cost one allocation.
 #[derive(Default)]
-struct Encoded(SmallVec<[u8; 1024]>);
+struct Encoded(SmallVec<u8, 1024>);
 
 impl Writer for Encoded {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
-        self.0.extend_from_slice(bytes);
+        self.0.extend(bytes);
         Ok(())
     }
 }
@@ -310,16 +310,16 @@ fn encode(slots: &[Slot], entries: &[&Held], urgency: Urgency) -> Bytes {
     value.0.reserve(entries.iter().map(|held| held.bytes as usize).sum());
     let place = URGENCIES.iter().position(|other| *other == urgency).unwrap_or(0) as u8;
     if !slots.is_empty() {
-        value.0.extend_from_slice(&[SLOTS_LAYOUT, place]);
+        value.0.extend(&[SLOTS_LAYOUT, place]);
         value.add(slots);
     } else if urgency != Urgency::Now || entries.iter().any(|held| held.stage.is_of_votes()) {
-        value.0.extend_from_slice(&[VOTES_LAYOUT, place]);
+        value.0.extend(&[VOTES_LAYOUT, place]);
     } else {
         value.0.push(FIRST_LAYOUT);
     }
     value.add(entries);
     if entries.iter().any(|held| held.time_ms.is_some()) {
-        value.add(&SmallVec::<[_; 8]>::from_iter(entries.iter().map(|held| held.time_ms))[..]);
+        value.add(&SmallVec::<_, 8>::from_iter(entries.iter().map(|held| held.time_ms))[..]);
     }
     if value.0.spilled() { value.0.into_vec().into() } else { Bytes::copy_from_slice(&value.0) }
 }

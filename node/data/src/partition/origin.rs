@@ -118,7 +118,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             self.locks.lengthen_write(self.last() + records.len() as u64, origins.len() as u64);
             // The journal must stay the last record.
             let place = records.len() - usize::from(records.last().is_some_and(|it| is_journal(&it.key)));
-            records.insert_many(place, origins.drain(..));
+            records.splice(place..place, origins.drain(..));
         }
         self.order_decided(records, now.now_ms, time_ms, Some(waiter));
         for origins in origins.chunks(ORIGINS_PER_WRITE) {

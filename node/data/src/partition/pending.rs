@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::action::Writes;
 
 /// The records of one write. Nearly all writes have one, which needs no allocation.
-pub(super) type Records = SmallVec<[Record; 1]>;
+pub(super) type Records = SmallVec<Record, 1>;
 
 /// Upper bound of the records of a write that are searched one by one.
 const SEARCHED_MAX: usize = 16;
@@ -92,7 +92,7 @@ pub(super) struct Pending<A, W> {
     /// Whether the write was sent to another node, which may hold it.
     pub(super) sent: bool,
     /// Waiters for the publication: the writer, and operations that saw the write (rule R6).
-    pub(super) waiters: SmallVec<[W; 1]>,
+    pub(super) waiters: SmallVec<W, 1>,
 }
 
 impl<A, W> Pending<A, W> {

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use caskade_engine::Record;
 use caskade_engine::replicated::prefetch_to_write;
 use caskade_engine::spaces::{Space, space_of};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use self::alone::CopyRule;
 use super::action::{self, PrimaryAction, Writes};
@@ -318,7 +318,7 @@ impl<A, W, D> Primary<A, W, D> {
             && let Some(last) = records.pop()
         {
             self.order_decided(records, now_ms, time_ms, None);
-            return self.order_decided(smallvec![last], now_ms, time_ms, waiter);
+            return self.order_decided(SmallVec::from([last]), now_ms, time_ms, waiter);
         }
         self.latest_ms = self.latest_ms.max(time_ms.unwrap_or(0));
         let previous = self.last();

@@ -86,7 +86,7 @@ fn is_sub(entry: &Entry, command: &str) -> bool {
 
 /// Returns whether `entry` sorts before the first subcommand of `command`.
 fn less(entry: &Entry, command: &str) -> bool {
-    entry.name.bytes().lt(command.bytes().chain([b'|']))
+    entry.name.bytes().lt(command.bytes().chain(*b"|"))
 }
 
 /// Returns all entries, sorted by name.

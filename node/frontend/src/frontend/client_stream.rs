@@ -121,7 +121,7 @@ mod tests {
     use std::time::Duration;
 
     use rustls::pki_types::{PrivateKeyDer, ServerName};
-    use rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::ring};
+    use rustls::{ClientConfig, RootCertStore, ServerConfig};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
     use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -165,8 +165,8 @@ mod tests {
     #[tokio::test]
     async fn unread_input_shows_over_tls() {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let provider = Arc::new(ring::default_provider());
-        let key = PrivateKeyDer::Pkcs8(made.key_pair.serialize_der().into());
+        let provider = crate::frontend::tls::crypto();
+        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
         let of_node = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .unwrap()

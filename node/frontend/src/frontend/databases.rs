@@ -9,7 +9,6 @@
 pub(super) mod continuity;
 pub(super) mod moves;
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -357,7 +356,7 @@ async fn release(keyspace: &dyn Keyspace, held: &Numbering) {
 }
 
 /// Ends each hold or pause that lasts for [`HOLD_MAX`], because its author may have died.
-pub(super) async fn release_abandoned(keyspace: &dyn Keyspace) -> Infallible {
+pub(super) async fn release_abandoned(keyspace: &dyn Keyspace) -> ! {
     let directory = directory_of(keyspace);
     loop {
         let held = directory.wait_for(|numbering| numbering.is_held || numbering.is_paused).await;

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use rustls::RootCertStore;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ServerConfig, WebPkiClientVerifier};
-use rustls::{RootCertStore, crypto::ring};
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
@@ -264,7 +265,7 @@ impl Contents {
         let chain = certificates(&self.cert, &files.cert)?;
         let key = PrivateKeyDer::from_pem_slice(&self.key)
             .map_err(|error| TlsError::Read { path: files.key.clone(), cause: error.to_string() })?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = crypto();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| unusable(error.to_string()))?;
@@ -309,6 +310,12 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     caskade_api::saved::decode(bytes).map_err(|error| wrong(error.to_string()))
 }
 
+/// Returns the cryptography of TLS connections.
+#[expect(deprecated, reason = "ring builds everywhere with only a C compiler: see deny.toml")]
+pub(super) fn crypto() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 fn certificates(text: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let wrong = |cause: String| TlsError::Read { path: path.to_owned(), cause };
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
@@ -329,7 +336,7 @@ mod tests {
             clients: ClientCertificates::No,
         };
         std::fs::write(&files.cert, made.cert.pem()).unwrap();
-        std::fs::write(&files.key, made.key_pair.serialize_pem()).unwrap();
+        std::fs::write(&files.key, made.signing_key.serialize_pem()).unwrap();
         files
     }
 

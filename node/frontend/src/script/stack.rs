@@ -94,7 +94,7 @@ unsafe fn answer(lua: &Lua, state: *mut lua_State, asking: Asking) -> Option<(*c
     let reply = catch_unwind(AssertUnwindSafe(|| {
         let Some(commands) = &mut run.commands else { return Reply::error(OUTSIDE) };
         // SAFETY: the arguments stay on the stack until this function has returned.
-        let args: Option<SmallVec<[_; 12]>> =
+        let args: Option<SmallVec<_, 12>> =
             unsafe { (1..=ffi::lua_gettop(state)).map(|at| argument(state, at)).collect() };
         let reply = match args.as_deref() {
             None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),

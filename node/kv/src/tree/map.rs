@@ -31,9 +31,9 @@ fn hash_of(name: &[u8]) -> u64 {
     xxh3_64(name) & CURSOR_MAX
 }
 
-pub(super) fn hashed(name: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut key = SmallVec::from_slice(&hash_bytes(hash_of(name)));
-    key.extend_from_slice(name);
+pub(super) fn hashed(name: &[u8]) -> SmallVec<u8, 64> {
+    let mut key = SmallVec::from(&hash_bytes(hash_of(name)));
+    key.extend(name);
     key
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn checksum(page: &[u8]) -> u64 {
 }
 
 /// A copy of a key's prefix. A slice of the page would cost two atomic operations for each child.
-pub(super) type Separator = SmallVec<[u8; 24]>;
+pub(super) type Separator = SmallVec<u8, 24>;
 
 /// A node of a tree.
 #[derive(Debug)]
@@ -377,7 +377,7 @@ impl Node {
 /// Returns the shortest prefix of `upper` that is above `lower`.
 pub(super) fn shortest_above(lower: &[u8], upper: &[u8]) -> Separator {
     let common = lower.iter().zip(upper).take_while(|(a, b)| a == b).count();
-    Separator::from_slice(upper.get(..=common).unwrap_or(upper))
+    Separator::from(upper.get(..=common).unwrap_or(upper))
 }
 
 /// Returns whether a stored page is a leaf.

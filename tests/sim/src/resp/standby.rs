@@ -4,7 +4,6 @@
 //! **After `--finish` the target equals the source.** With `--accept-loss` it has one moment of the source,
 //! so each job is in exactly one list. While a client writes, `--finish` does not succeed.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,7 +95,7 @@ impl Scene {
     }
 
     /// Starts the follower again whenever it is killed or fails, until the clients have stopped.
-    async fn keep_following(&self, mut rng: StdRng) -> Result<Infallible, String> {
+    async fn keep_following(&self, mut rng: StdRng) -> Result<!, String> {
         while !self.source.is_stopped() {
             let life =
                 Duration::from_millis(if self.is_calm { 1 << 30 } else { rng.random_range(1_000..25_000) });

@@ -4,7 +4,6 @@
 //! is closed, and replaces a lost reader without that. No listener may stay connected with a stale key.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +50,7 @@ impl Caches {
         self.site.stop();
     }
 
-    pub(crate) async fn run(&self) -> Infallible {
+    pub(crate) async fn run(&self) -> ! {
         let mut rng = StdRng::seed_from_u64(self.seed);
         let mut own_rng = || StdRng::seed_from_u64(rng.random());
         let programs = join_all(self.caches.iter().map(|cache| self.program(cache, own_rng())));

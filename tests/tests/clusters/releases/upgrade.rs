@@ -8,7 +8,7 @@ use caskade_api::PROTOCOL_MAX;
 use caskade_engine::spaces::home_of;
 use caskade_tests::oracle::History;
 use caskade_tests::{
-    Builder, Cluster, Load, Workload, eventually, run_for, tools, with_cluster, with_prepared,
+    Builder, Cluster, Load, Node, Workload, eventually, run_for, tools, with_cluster, with_prepared,
 };
 
 use super::rounds::Rounds;
@@ -130,6 +130,46 @@ fn last_release_is_upgraded_while_one_node_is_away() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn topology_snapshot_passes_from_the_last_release_to_this_build_and_back() -> Result<()> {
+    if !has_last_release()? {
+        return Ok(());
+    }
+    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(LAST));
+    with_prepared(Builder::new(3), UPGRADE_LIMIT, prepare, async |cluster| {
+        for (others, late) in [(Build::Old, Build::HeldBack), (Build::HeldBack, Build::Old)] {
+            for index in 0..2 {
+                use_build(cluster.node_mut(index)?, LAST, others)?;
+                cluster.node_mut(index)?.restart().await?;
+                cluster.wait_converged(STEP_MAX).await?;
+            }
+            cluster.node_mut(2)?.stop().await?;
+            let mut client = cluster.node(0)?.client().await?;
+            // More entries than the log keeps.
+            for number in 0..1000 {
+                let rule = format!("~{late:?}:{number}");
+                client.ask::<()>(redis::cmd("ACL").arg(&["SETUSER", "late", "reset", &rule])).await?;
+            }
+            use_build(cluster.node_mut(2)?, LAST, late)?;
+            cluster.node_mut(2)?.restart().await?;
+            cluster.wait_converged(STEP_MAX).await?;
+            let users: Vec<String> =
+                cluster.node(2)?.client().await?.ask(redis::cmd("ACL").arg("LIST")).await?;
+            ensure!(users.concat().contains(&format!("~{late:?}:999")), "{users:?}");
+        }
+        Ok(())
+    });
+    Ok(())
+}
+
+/// Selects the program of the node's next start.
+fn use_build(node: &mut Node, old: &str, build: Build) -> Result<()> {
+    node.set_caskd((build == Build::Old).then(|| program_of(old, "caskd")).transpose()?);
+    let protocol_max = (build == Build::HeldBack).then(|| versions::protocol_of(old).to_string());
+    node.set_variable("CASKADE_PROTOCOL_MAX", protocol_max.as_deref());
+    Ok(())
+}
+
 fn upgrade_while_one_node_is_away(old: &str) {
     let prepare = |cluster: &mut Cluster| use_release(cluster, Some(old));
     with_prepared(Builder::new(3), UPGRADE_LIMIT, prepare, async |cluster| {
@@ -170,10 +210,7 @@ fn upgrade_node_by_node(old: &str, steps: &[(usize, Build)]) {
         let mut history = History::default();
         for (seed, &(index, build)) in (1..).zip(steps) {
             ensure_protocol(cluster, protocol).await?;
-            let node = cluster.node_mut(index)?;
-            node.set_caskd((build == Build::Old).then(|| program_of(old, "caskd")).transpose()?);
-            let protocol_max = (build == Build::HeldBack).then(|| protocol.to_string());
-            node.set_variable("CASKADE_PROTOCOL_MAX", protocol_max.as_deref());
+            use_build(cluster.node_mut(index)?, old, build)?;
             let restarted = restart_under_load(cluster, index, seed, rounds.as_mut()).await;
             history.merge(restarted.with_context(|| format!("step {seed}: node {index} becomes {build:?}"))?);
             keys::check(cluster.node(index)?).await?;

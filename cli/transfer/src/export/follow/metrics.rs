@@ -1,7 +1,6 @@
 //! Serves the age and the repairs of a standby to Prometheus. The source cannot report them: the source may
 //! be the part that is lost.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -102,7 +101,7 @@ fn page(health: &Health, started_ms: u64) -> String {
 
 /// Answers one request. An idle connection must not keep one of the few permits.
 async fn converse(stream: TcpStream, page: &str) -> hyper::Result<()> {
-    let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(answer(&request, page))));
+    let service = service_fn(|request| std::future::ready(Ok::<_, !>(answer(&request, page))));
     http1::Builder::new()
         .keep_alive(false)
         // A client such as `nc` closes its half of the connection after the request.

@@ -4,7 +4,6 @@
 //! acknowledges offset 0 and announces no port: nobody can promote this replica, so neither WAIT nor Sentinel
 //! may count on it. Rejects a server that lacks writes which it has sent before.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -151,7 +150,7 @@ impl Link {
     }
 
     /// Receives from the shard's present server, until the connection fails or sentinels name another one.
-    async fn connect(&mut self) -> anyhow::Result<Infallible> {
+    async fn connect(&mut self) -> anyhow::Result<!> {
         let source = Arc::clone(&self.source);
         let server = source.servers().await?.into_iter().nth(self.shard).context("a shard has no server")?;
         // A deposed primary may hang, and so keep the connection open.
@@ -172,7 +171,7 @@ impl Link {
     }
 
     /// Receives over one connection, until that fails.
-    async fn receive(&mut self, server: &Addr) -> anyhow::Result<Infallible> {
+    async fn receive(&mut self, server: &Addr) -> anyhow::Result<!> {
         let mut wire = Wire::connect(server).await?;
         if let Some(database) = self.source.database {
             circle::announce(&mut wire, database).await?;
@@ -310,7 +309,7 @@ impl Link {
         Ok(())
     }
 
-    async fn receive_commands(&self, wire: &mut Wire, spool: &Spool) -> anyhow::Result<Infallible> {
+    async fn receive_commands(&self, wire: &mut Wire, spool: &Spool) -> anyhow::Result<!> {
         let ack = cmd("REPLCONF").arg("ACK").arg(0).get_packed_command();
         let (mut ack_due, mut heard) = (tokio::time::interval(ACK_EVERY), Instant::now());
         loop {

@@ -1,5 +1,6 @@
 //! Tests of the topology plane.
 
+mod chunks;
 mod layout;
 mod nodes;
 mod store;

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{announcement, found, node};
-use crate::cluster::state::{Change, Verdict};
+use crate::cluster::state::{Announcement, Change, Verdict};
+use crate::documents::DocumentName;
 use crate::id::NodeId;
 use crate::topology::{ProposeError, RaftTransport, Topology, TopologyConfig, TopologyError};
 
@@ -231,6 +232,38 @@ async fn coordinator_cut_off_confirms_and_commits_nothing() {
     cluster.all_reach_epoch(epoch).await;
     assert!(first.state().members.contains_key(&node(8)));
     assert!(!first.state().members.contains_key(&node(9)), "the change that was never committed is lost");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proposal_waits_for_voters_that_were_away_for_longer_than_an_election() {
+    let mut cluster = Cluster::founded(&[1, 2, 3]).await;
+    let first = cluster.nodes[&1].clone();
+    cluster.stop(2).await;
+    cluster.stop(3).await;
+    assert!(first.confirm_leadership().await.is_err());
+    let (epoch, _) = tokio::join!(biased; register(&first, 4, 1), cluster.start(2));
+    cluster.all_reach_epoch(epoch).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_of_several_chunks_reaches_a_learner() {
+    let mut cluster = Cluster::founded(&[1]).await;
+    let first = cluster.nodes[&1].clone();
+    let upgraded = Announcement { incarnation: 2, protocol: 2, ..announcement(1) };
+    first.propose(vec![Change::Register(upgraded), Change::RaiseProtocol(2)]).await.unwrap();
+    for number in 0..3 {
+        let name = DocumentName::Part { number: 900 + number, node: None };
+        let write = Change::WriteDocument { name, replaces: 0, text: vec![7; 900 << 10].into() };
+        assert_eq!(first.propose(vec![write]).await.unwrap().verdicts, [Verdict::Applied]);
+    }
+    for _ in 0..900 {
+        first.propose(vec![]).await.unwrap();
+    }
+    let learner = cluster.start(2).await;
+    first.set_membership(set(&[1]), set(&[2])).await.unwrap();
+    cluster.all_reach_epoch(first.state().epoch).await;
+    assert!(std::fs::metadata(cluster.dir.path().join("2/snapshot")).unwrap().len() > 2 << 20);
+    assert!(learner.state() == first.state());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::{StoreBuilder, Suite};
-use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::vote::leader_id_adv::CommittedLeaderId;
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError, Vote};
 use tempfile::TempDir;
 
 use super::{announcement, found, node};
@@ -13,7 +14,7 @@ use crate::supervise::{Part, Supervisor, ThreadGuard};
 use crate::topology::error::TopologyError;
 use crate::topology::log_store::LogStore;
 use crate::topology::state_machine::StateMachine;
-use crate::topology::types::{Entry, LogId, Proposal, StorageError, TypeConfig};
+use crate::topology::types::{Entry, LogId, Proposal, TypeConfig};
 use crate::topology::{files, is_of_newer_release, log_file};
 
 struct OnDisk;
@@ -23,7 +24,7 @@ fn guard() -> ThreadGuard {
 }
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let log = LogStore::open(dir.path(), guard()).unwrap();
         let machine = StateMachine::open(dir.path()).unwrap();
@@ -31,13 +32,13 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for OnDisk {
     }
 }
 
-#[test]
-fn openraft_storage_suite_passes() {
-    Suite::test_all(OnDisk).unwrap();
+#[tokio::test]
+async fn openraft_storage_suite_passes() {
+    Suite::test_all(OnDisk).await.unwrap();
 }
 
 fn log_id(index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(1, node(1)), index)
+    LogId::new(CommittedLeaderId { term: 1, node_id: node(1) }, index)
 }
 
 fn entry(index: u64) -> Entry {
@@ -59,7 +60,7 @@ async fn flushed_entries_are_present_after_reopening() {
     let mut log = open(dir.path());
     log.save_vote(&Vote::new_committed(3, node(2))).await.unwrap();
     log.blocking_append((0..10).map(entry)).await.unwrap();
-    log.truncate(log_id(8)).await.unwrap();
+    log.truncate_after(Some(log_id(7))).await.unwrap();
     log.blocking_append([entry(8)]).await.unwrap();
     log.purge(log_id(2)).await.unwrap();
     log.save_committed(Some(log_id(5))).await.unwrap();
@@ -204,7 +205,7 @@ async fn one_replication_message_is_bounded_but_never_empty() {
 #[tokio::test]
 async fn decision_of_a_coordinator_is_void_in_a_later_term_of_the_same_node() {
     let dir = tempfile::tempdir().unwrap();
-    let mut machine = StateMachine::open(dir.path()).unwrap();
+    let machine = StateMachine::open(dir.path()).unwrap();
     let term = log_id(1).leader_id.term;
     let decided = |index, change, elected| Entry {
         log_id: log_id(index),
@@ -213,7 +214,7 @@ async fn decision_of_a_coordinator_is_void_in_a_later_term_of_the_same_node() {
     let (founded, down) = (found(1), Change::DeclareDown { node: node(1), incarnation: 1 });
     let entries =
         [decided(1, founded, None), decided(2, down.clone(), Some(term - 1)), decided(3, down, Some(term))];
-    let applied = machine.apply(entries).await.unwrap();
+    let applied = machine.apply_all(entries);
     assert_eq!(applied.iter().map(|applied| applied.epoch).collect::<Vec<_>>(), [1, 1, 2]);
     assert!(matches!(&applied[1].verdicts[..], [Verdict::Rejected(reason)] if reason.contains("term")));
 }
@@ -225,10 +226,7 @@ async fn damaged_vote_or_snapshot_or_a_missing_log_is_refused() {
     log.save_vote(&Vote::new(3, node(2))).await.unwrap();
     log.close().await;
     let mut machine = StateMachine::open(dir.path()).unwrap();
-    machine
-        .apply([Entry { log_id: log_id(1), payload: EntryPayload::Normal(vec![found(1)].into()) }])
-        .await
-        .unwrap();
+    machine.apply_all([Entry { log_id: log_id(1), payload: EntryPayload::Normal(vec![found(1)].into()) }]);
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     let reopened = StateMachine::open(dir.path()).unwrap();
     assert_eq!(*reopened.watch().borrow(), *machine.watch().borrow());
@@ -254,10 +252,7 @@ async fn files_of_builds_before_the_first_release_are_rejected_as_such() {
     let dir = tempfile::tempdir().unwrap();
     open(dir.path()).close().await;
     let mut machine = StateMachine::open(dir.path()).unwrap();
-    machine
-        .apply([Entry { log_id: log_id(1), payload: EntryPayload::Normal(vec![found(1)].into()) }])
-        .await
-        .unwrap();
+    machine.apply_all([Entry { log_id: log_id(1), payload: EntryPayload::Normal(vec![found(1)].into()) }]);
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     let log = dir.path().join("log");
     let mut bytes = std::fs::read(&log).unwrap();
@@ -288,7 +283,7 @@ async fn intact_files_with_unknown_contents_are_of_a_newer_release_and_not_damag
         drop(log);
         let mut machine = StateMachine::open(dir.path()).unwrap();
         let founding = Entry { log_id: log_id(1), payload: EntryPayload::Normal(vec![found(1)].into()) };
-        machine.apply([founding]).await.unwrap();
+        machine.apply_all([founding]);
         machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
         let used = machine.watch().borrow().protocol_version;
         assert!(!is_of_newer_release(dir.path(), used) && is_of_newer_release(dir.path(), used - 1));

@@ -37,7 +37,7 @@ impl Machine for Stopping {
     fn monotonic_ms(&self) -> u64 {
         let stopped = self
             .readings_left
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
             .is_err();
         BEGIN_MS + if stopped { self.stands_still_ms } else { 0 }
     }

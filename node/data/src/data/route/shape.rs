@@ -10,7 +10,7 @@ use crate::kv::{Action, Operation, Step, Transaction};
 pub(super) fn as_command<T>(operation: &Operation, plan: impl FnOnce(Command<'_>) -> T) -> T {
     let kind = if operation.action.writes() { Kind::Write } else { Kind::Read };
     let partitions = [partition_of(&operation.key)];
-    let key = Some(&operation.key).filter(|_| operation.action.is_of_one_key());
+    let key = operation.action.is_of_one_key().then_some(&operation.key);
     let command = Command { kind, partitions: &partitions, key, is_call: false, is_long: false };
     let Action::Transaction(transaction) = &operation.action else { return plan(command) };
     let mut all = transaction.keys().map(|key| partition_of(key));

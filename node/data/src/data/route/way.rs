@@ -4,7 +4,7 @@
 //! before a command that would wait for long. Only writes and scripts make a piece take locks.
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::id::{NodeId, Partition};
 use crate::kv::Failure;
@@ -117,7 +117,7 @@ pub(super) fn next_piece<'a>(
 ) -> (usize, Way) {
     let Some(first) = commands.next() else { return (0, Way::Here) };
     let is_ready = |it: &Command<'_>| !it.is_long && it.partitions.iter().all(|it| placement.is_prompt(*it));
-    let mut ready: SmallVec<[Command<'_>; 16]> = smallvec![first];
+    let mut ready: SmallVec<Command<'_>, 16> = SmallVec::from([first]);
     // Without a lease only single reads may succeed, from this node's copies.
     if is_ready(&first) && placement.has_lease() {
         ready.extend(commands.take_while(is_ready));

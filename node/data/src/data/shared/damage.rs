@@ -93,17 +93,15 @@ impl DamageFound {
         let rest =
             bytes.strip_prefix(&MAGIC).filter(|_| crc32fast::hash(bytes) == u32::from_le_bytes(*crc))?;
         let (count, rest) = rest.split_first_chunk::<4>()?;
-        let numbers: Vec<u64> = rest
-            .chunks_exact(8)
-            .filter_map(|chunk| Some(u64::from_le_bytes(chunk.try_into().ok()?)))
-            .collect();
+        let (numbers, []) = rest.as_chunks() else { return None };
+        let numbers = Vec::from_iter(numbers.iter().copied().map(u64::from_le_bytes));
         let places = (u32::from_le_bytes(*count) as usize).checked_mul(3)?;
         let (places, below) = numbers.split_at_checked(places)?;
-        if below.len() != usize::from(PARTITIONS) || rest.len() % 8 != 0 {
+        if below.len() != usize::from(PARTITIONS) {
             return None;
         }
-        let kept: BTreeSet<&[u64]> = places.chunks_exact(3).collect();
-        let is_kept = |place: &Place| kept.contains(&[place.0, place.1, place.2][..]);
+        let kept: BTreeSet<&[u64; 3]> = places.as_chunks().0.iter().collect();
+        let is_kept = |place: &Place| kept.contains(&[place.0, place.1, place.2]);
         (self.is_complete && self.places.iter().all(is_kept)).then(|| below.to_vec())
     }
 }

@@ -70,7 +70,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         gate: &dyn Gate,
         records: &[Record],
     ) -> Result<(), Stopped<N::Damage>> {
-        let mut databases = SmallVec::<[Database; 2]>::new();
+        let mut databases = SmallVec::<Database, 2>::new();
         for database in records.iter().filter_map(|record| database_of(&record.key)) {
             if !databases.contains(&database) && gate.policy(database).is_some() {
                 databases.push(database);

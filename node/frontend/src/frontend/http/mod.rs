@@ -119,7 +119,7 @@ async fn converse(site: &Site, stream: TcpStream, peer: SocketAddr) -> anyhow::R
         Some(tls) => tls.accept_http(stream).await.map(|(it, lacks)| (Stream::Tls(Box::new(it)), lacks))?,
     };
     let answer = service_fn(|request| async move {
-        Ok::<_, std::convert::Infallible>(match &site.phase {
+        Ok::<_, !>(match &site.phase {
             _ if lacks_certificate && !is_probe(request.uri().path()) => answer_without_certificate(),
             Phase::Serving(pages) => pages.answer(&request, peer).await,
             Phase::Starting(start) => answer_while_starting(&request, start.wait()),

@@ -290,7 +290,7 @@ impl Writer<'_> {
         if reply.quiet {
             return true;
         }
-        let value = Some(entry.value.trim_ascii_end()).filter(|_| reply.value);
+        let value = reply.value.then(|| entry.value.trim_ascii_end());
         self.meta_head(value);
         self.echoes(reply, Some(&meta_of(&entry, self.now_ms)));
         if let Some(value) = value {
@@ -306,7 +306,7 @@ impl Writer<'_> {
         }
         self.out.extend_from_slice(status.meta());
         let meta = Meta { version, value_len: 0, user_flags: 0, expiry_ms: 0, now_ms: self.now_ms };
-        self.echoes(reply, Some(&meta).filter(|_| with_cas));
+        self.echoes(reply, with_cas.then_some(&meta));
         true
     }
 

@@ -533,7 +533,7 @@ impl Resp {
     fn prefetch(&self, command: &Command) {
         let mut group = self.batch.group(PREFETCH_GROUP).peekable();
         let Some(index) = group.peek().and_then(|args| command.keys.of(*args).next()) else { return };
-        let keys: SmallVec<[_; PREFETCH_GROUP]> = group.map(|args| args.get(index)).collect();
+        let keys: SmallVec<_, PREFETCH_GROUP> = group.map(|args| args.get(index)).collect();
         self.server.keyspace.prefetch(&keys, !command.writes());
     }
 

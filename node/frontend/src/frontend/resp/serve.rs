@@ -1,6 +1,5 @@
 //! Runs the Redis front end: on a listening socket, or on the streams of a simulation.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -91,7 +90,7 @@ async fn with_duties(
         stopped(&mut stopping).await;
         drop(stopping);
         state.relays.note_stop();
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
     tokio::select! {
         // First: the settings hold for the first client, too.

@@ -39,7 +39,7 @@ impl Committer {
         operation: Operation,
         start: impl FnOnce(Operation) -> Ticket,
     ) -> Answer {
-        let mut keys = SmallVec::<[u32; 16]>::new();
+        let mut keys = SmallVec::<u32, 16>::new();
         if let Action::Transaction(transaction) = &operation.action {
             keys.extend(transaction.keys().map(|key| crc32fast::hash(key)));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::committer::Committer;
 use crate::data::route::forward::runs::Receiver;
@@ -145,7 +145,7 @@ impl Committer {
                     return self.router.submit_now(operation);
                 };
                 let place = calls.iter().position(|call| call.to[0] == node).unwrap_or_else(|| {
-                    calls.push(Writes::new(smallvec![node]));
+                    calls.push(Writes::new(SmallVec::from([node])));
                     calls.len() - 1
                 });
                 let (sender, answer) = AnswerSender::new();
@@ -175,7 +175,7 @@ impl Committer {
             self.shared.host.spawn(async move {
                 tokio::time::sleep(FORGET_WAIT_MAX).await;
                 for (node, forgets) in committer.forgets.take_all() {
-                    committer.send_with(Writes::new(smallvec![node]), forgets);
+                    committer.send_with(Writes::new(SmallVec::from([node])), forgets);
                 }
             });
         }

@@ -50,7 +50,7 @@ const READER_KEYS_MAX: usize = 64;
 pub(crate) const UNVOTED_READERS: usize = 3;
 
 /// The keys of a transaction by partition.
-pub(crate) type KeysByPartition = BTreeMap<Partition, SmallVec<[Bytes; 1]>>;
+pub(crate) type KeysByPartition = BTreeMap<Partition, SmallVec<Bytes, 1>>;
 /// Its writes by partition, with an entry for every partition in which it has keys.
 pub(crate) type Shares = BTreeMap<Partition, Share>;
 /// The version of its first record in each partition that has reported one.
@@ -294,7 +294,7 @@ impl Committer {
         let participants = others().map(|(partition, _)| *partition).collect();
         let began_ms = self.shared.host.monotonic_ms();
         let ticket = self.start_apart(id, decider, TwoPhase::Commit { participants, share }.at(time_ms));
-        let partitions = &SmallVec::<[Partition; 8]>::from_iter(shares.keys().copied());
+        let partitions = &SmallVec::<Partition, 8>::from_iter(shares.keys().copied());
         let question = DecisionQuestion { decider, message: TwoPhase::Resolve { keys }, partitions };
         self.await_decision(id, ticket, question, began_ms).await
     }

@@ -51,7 +51,7 @@ pub enum Part {
 
 impl Part {
     /// Returns the stored keys that it is known to use.
-    pub fn keys(&self) -> SmallVec<[&Bytes; 2]> {
+    pub fn keys(&self) -> SmallVec<&Bytes, 2> {
         match self {
             Self::Step(step) => step.few_keys(),
             Self::Body(body) => body.keys().iter().collect(),

@@ -110,7 +110,7 @@ impl Router {
     }
 
     /// Returns the keys to load for a cold one, and the bytes of their records.
-    fn planned_load(&self, cold: Bytes) -> (SmallVec<[Bytes; 1]>, u64) {
+    fn planned_load(&self, cold: Bytes) -> (SmallVec<Bytes, 1>, u64) {
         let keys = keys_to_load(&self.shared.engine, cold);
         let bytes = keys.iter().map(|key| self.shared.engine.record_bytes(key)).sum();
         (keys, bytes)

@@ -28,7 +28,7 @@ pub(super) struct Job {
     pub(super) partition: Partition,
     pub(super) operation: Operation,
     /// The keys to load, and the bytes of their records.
-    pub(super) keys: SmallVec<[Bytes; 1]>,
+    pub(super) keys: SmallVec<Bytes, 1>,
     pub(super) bytes: u64,
     pub(super) reply: Reply,
     pub(super) loads: u32,

@@ -78,7 +78,7 @@ fn results_of(answer: Result<Bytes, CallError>, pool: &Arc<Pool>) -> Vec<Option<
 pub(super) fn execute(cells: &Arc<Cells>, operations: &[Operation]) -> Answer {
     let (mut results, mut bytes) = (Vec::with_capacity(operations.len().min(CALL_KEYS_MAX)), 0);
     for group in operations.chunks(PREFETCH_GROUP) {
-        let keys: SmallVec<[_; PREFETCH_GROUP]> = group.iter().map(|operation| &operation.key[..]).collect();
+        let keys: SmallVec<_, PREFETCH_GROUP> = group.iter().map(|operation| &operation.key[..]).collect();
         cells.prefetch(&keys, true);
         for operation in group {
             if results.len() >= CALL_KEYS_MAX || bytes >= VALUE_BYTES_MAX {

@@ -55,7 +55,7 @@ const ANSWER_MIN: Duration = Duration::from_millis(100);
 const WRITE_BYTES_MAX: u64 = 4 << 10;
 
 /// The nodes of a partition's copies, the primary first.
-pub(crate) type Copies = SmallVec<[NodeId; 3]>;
+pub(crate) type Copies = SmallVec<NodeId, 3>;
 
 /// Returns whether an operation is a small write whose result is small too.
 fn can_share_call(Operation { key, action }: &Operation) -> bool {

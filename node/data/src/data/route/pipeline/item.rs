@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::data::route::driver::{Abort, Body, Done, Output, Part};
@@ -32,7 +32,7 @@ pub(super) fn impossible() -> Abort {
 /// A command that has no answer yet.
 pub(super) struct Item {
     pub(super) kind: Kind,
-    partitions: SmallVec<[Partition; 4]>,
+    partitions: SmallVec<Partition, 4>,
     pub(super) what: What,
 }
 
@@ -50,7 +50,7 @@ pub(super) enum What {
 /// The operation of a command.
 pub(super) struct Steps {
     /// Empty while a piece has taken them.
-    pub(super) steps: SmallVec<[Step; 1]>,
+    pub(super) steps: SmallVec<Step, 1>,
     /// Their number.
     pub(super) count: usize,
     /// Whether its outcome is that of a transaction.
@@ -64,7 +64,7 @@ pub(super) struct Steps {
 
 impl Steps {
     /// Returns the operation on these steps.
-    pub(super) fn operation(&self, mut steps: SmallVec<[Step; 1]>) -> Operation {
+    pub(super) fn operation(&self, mut steps: SmallVec<Step, 1>) -> Operation {
         match steps.pop() {
             Some(Step::One(operation)) if !self.is_transaction => operation,
             last => as_one(steps.into_iter().chain(last).collect()),
@@ -106,7 +106,7 @@ impl Item {
         let is_transaction = matches!(operation.action, Action::Transaction(_));
         let steps = match operation.action {
             Action::Transaction(transaction) => SmallVec::from_vec(transaction.steps),
-            _ => smallvec![Step::One(operation)],
+            _ => SmallVec::from([Step::One(operation)]),
         };
         Self::of(
             kind,
@@ -116,7 +116,7 @@ impl Item {
 
     pub(super) fn of(kind: Kind, what: What) -> Self {
         let mut item = Self { kind, partitions: SmallVec::new(), what };
-        let mut partitions: SmallVec<[_; 4]> = item.keys().map(|key| partition_of(key)).collect();
+        let mut partitions: SmallVec<_, 4> = item.keys().map(|key| partition_of(key)).collect();
         partitions.sort_unstable();
         partitions.dedup();
         item.partitions = partitions;
@@ -150,9 +150,9 @@ impl Item {
     pub(super) fn as_command(&self) -> Command<'_> {
         let key = match self.steps() {
             [Step::One(Operation { key, action: Action::Call(call) })] => {
-                Some(key).filter(|_| call.keys().all(|other| other == key))
+                call.keys().all(|other| other == key).then_some(key)
             }
-            [Step::One(Operation { key, action })] => Some(key).filter(|_| action.is_of_one_key()),
+            [Step::One(Operation { key, action })] => action.is_of_one_key().then_some(key),
             _ => None,
         };
         let is_call = self.steps().iter().any(Step::is_call);

@@ -80,8 +80,8 @@ pub(super) fn with_stored_keys(
         return Ok(None);
     }
     let stored = command.keys.of(args).map(|index| selected.namespace().stored_key(args.get(index)));
-    let stored: SmallVec<[_; 4]> = stored.collect::<Result<_, _>>()?;
-    let mut all: SmallVec<[&[u8]; 16]> = args.from(0).collect();
+    let stored: SmallVec<_, 4> = stored.collect::<Result<_, _>>()?;
+    let mut all: SmallVec<&[u8], 16> = args.from(0).collect();
     for (index, key) in command.keys.of(args).zip(&stored) {
         if let Some(arg) = all.get_mut(index) {
             *arg = key;

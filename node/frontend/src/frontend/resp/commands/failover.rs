@@ -5,7 +5,6 @@
 //! connections. A client asks on one connection, perhaps to another node, and works on others: only its host
 //! links them. So the nodes report these hosts to each other.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 const UNREPORTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Follows the lease of this node and the states of the others.
-pub(in crate::frontend::resp) async fn watch(server: &ServerState) -> Infallible {
+pub(in crate::frontend::resp) async fn watch(server: &ServerState) -> ! {
     tokio::select! {
         biased;
         never = follow_lease(server) => never,
@@ -34,7 +33,7 @@ pub(in crate::frontend::resp) async fn watch(server: &ServerState) -> Infallible
     }
 }
 
-async fn follow_lease(server: &ServerState) -> Infallible {
+async fn follow_lease(server: &ServerState) -> ! {
     // Checks are counted, so that a process that was frozen gets the same time to renew its lease.
     let mut missed = 0_u128;
     loop {
@@ -52,7 +51,7 @@ async fn follow_lease(server: &ServerState) -> Infallible {
     }
 }
 
-async fn follow_masters(server: &ServerState) -> Infallible {
+async fn follow_masters(server: &ServerState) -> ! {
     *server.referrals.announced.0.lock() = Some(server.keyspace.roster());
     loop {
         match announce_present(server) {
@@ -62,8 +61,8 @@ async fn follow_masters(server: &ServerState) -> Infallible {
     }
 }
 
-async fn report_hosts(server: &ServerState) -> Infallible {
-    let Some(front_ends) = server.keyspace.front_ends() else { return std::future::pending().await };
+async fn report_hosts(server: &ServerState) -> ! {
+    let Some(front_ends) = server.keyspace.front_ends() else { std::future::pending().await };
     loop {
         let hosts = server.referrals.take_unreported().await;
         let words = std::iter::once("referred".to_owned()).chain(hosts.iter().map(IpAddr::to_string));

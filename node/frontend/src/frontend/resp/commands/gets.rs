@@ -16,7 +16,7 @@ use crate::frontend::pipeline::{LARGE_BYTES, OUT_BYTES_MAX};
 use crate::frontend::resp::client::Replies;
 use crate::frontend::resp::parser::{Args, Batch};
 
-type Keys<'a> = SmallVec<[&'a [u8]; PREFETCH_GROUP]>;
+type Keys<'a> = SmallVec<&'a [u8], PREFETCH_GROUP>;
 
 /// Answers the GET at the start of the batch, and those behind it. Returns their number. The connection has
 /// no command in flight.
@@ -68,7 +68,7 @@ fn stored_keys<'b>(namespace: Namespace, names: &[&[u8]], buffer: &'b mut Vec<u8
     // The prefix of a spread key has its partition.
     let common_prefix = namespace.is_together.then(|| stored(b""));
     buffer.reserve(names.iter().map(|name| DATABASE_PREFIX_BYTES_MAX + name.len()).sum());
-    let mut places: SmallVec<[_; PREFETCH_GROUP]> = SmallVec::new();
+    let mut places: SmallVec<_, PREFETCH_GROUP> = SmallVec::new();
     for name in names {
         let start = buffer.len();
         match &common_prefix {

@@ -6,7 +6,6 @@
 //! which are a part of the committed state; the default. If another source gets a new value, that one
 //! replaces the value of CONFIG SET.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::future::ready;
 use std::sync::Arc;
@@ -87,7 +86,7 @@ pub(super) fn shared_values(document: &Document) -> SharedSettings {
 }
 
 /// Applies the settings of the node and of the cluster, now and after each change.
-pub(in crate::frontend::resp) async fn follow(server: &Arc<ServerState>) -> Infallible {
+pub(in crate::frontend::resp) async fn follow(server: &Arc<ServerState>) -> ! {
     let weak = Arc::downgrade(server);
     server
         .keyspace
@@ -97,7 +96,7 @@ pub(in crate::frontend::resp) async fn follow(server: &Arc<ServerState>) -> Infa
         configured.mark_unchanged();
         refresh(server, |_| {});
         if configured.changed().await.is_err() {
-            return pending().await;
+            pending::<!>().await;
         }
     }
 }
