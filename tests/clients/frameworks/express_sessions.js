@@ -3,7 +3,8 @@
 //     express_sessions.js SECONDS HOST:PORT
 const assert = require('node:assert')
 const session = require('express-session')
-const { RedisStore } = require('connect-redis')
+// The package offers its name only to `import`, which ignores NODE_PATH.
+const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`)
 const { createClient } = require('redis')
 const { repeat } = require('./rounds')
 

@@ -22,7 +22,7 @@ async function main() {
   }
   const queue = new Queue('jobs', { connection })
   // A worker that closes may have fetched a job without running it. Locks are long, so that no job runs twice.
-  for (const job of await queue.getActive()) await (await queue.client).del(`${queue.toKey(job.id)}:lock`)
+  for (const job of await queue.getActive()) await (await queue.getBackend().client).del(`${queue.toKey(job.id)}:lock`)
   const worker = new Worker('jobs', work, { connection, ...WORKER })
   process.on('SIGTERM', () => {
     ended = true

@@ -10,7 +10,8 @@ const { io } = require('socket.io-client')
 const [count, ...addrs] = process.argv.slice(2)
 const adapters = [
   (addr) => require('@socket.io/redis-adapter').createAdapter(new Redis(addr), new Redis(addr)),
-  (addr) => require('@socket.io/redis-streams-adapter').createAdapter(new Redis(addr)),
+  // Both run at once, and would otherwise share their channels.
+  (addr) => require('@socket.io/redis-streams-adapter').createAdapter(new Redis(addr), { channelPrefix: 'streams' }),
 ]
 
 async function until(holds) {
