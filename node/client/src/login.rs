@@ -14,6 +14,7 @@ use redis::{
     AsyncConnectionConfig, ClientTlsConfig, ConnectionAddr, IntoConnectionInfo as _, RedisConnectionInfo,
     RedisResult, TlsCertificates,
 };
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -99,7 +100,7 @@ impl Tls {
                 key_path.display()
             )
         })?;
-        CertifiedKey::from_der(chain, key, &crate::stream::crypto()).with_context(|| {
+        CertifiedKey::from_der(chain, key, &crypto()).with_context(|| {
             format!("cannot use the certificate {} with the key {}", chain_path.display(), key_path.display())
         })?;
         Ok(Self { ca, own: Some((chain_pem, key_pem)) })
@@ -367,6 +368,13 @@ fn read_line() -> anyhow::Result<String> {
             _ => {}
         }
     }
+}
+
+/// Returns the cryptography of TLS connections.
+#[doc(hidden)]
+#[expect(deprecated, reason = "ring builds everywhere with only a C compiler: see deny.toml")]
+pub fn crypto() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
 }
 
 #[cfg(test)]

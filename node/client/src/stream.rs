@@ -4,14 +4,13 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::login::{Login, Tls};
+use crate::login::{Login, Tls, crypto};
 pub use crate::surroundings::{Stream, Surroundings};
 use crate::target::Address;
 
@@ -29,12 +28,6 @@ pub async fn open(address: &Address, login: &Login) -> io::Result<Box<dyn Stream
     let config = config(tls).map_err(io::Error::other)?;
     let name = ServerName::try_from(address.host.clone()).map_err(io::Error::other)?;
     Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
-}
-
-/// Returns the cryptography of TLS connections.
-#[expect(deprecated, reason = "ring builds everywhere with only a C compiler: see deny.toml")]
-pub fn crypto() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }
 
 fn config(tls: &Tls) -> anyhow::Result<ClientConfig> {

@@ -92,7 +92,7 @@ impl Settings {
         }
         let tls = TlsConfig::builder()
             .root_certs(RootCerts::Specific(Arc::new(trusted)))
-            .unversioned_rustls_crypto_provider(caskade_client::stream::crypto())
+            .unversioned_rustls_crypto_provider(caskade_client::login::crypto())
             .build();
         let stall = Some(self.stall);
         let config = Agent::config_builder()
