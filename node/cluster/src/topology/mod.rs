@@ -78,6 +78,7 @@ pub fn fuzz(bytes: &[u8]) {
 use self::chunks::Assembly;
 use self::log_store::LogStore;
 use self::network::Network;
+use self::receiver::Candidacies;
 use self::state_machine::StateMachine;
 pub use self::types::Proposal;
 use self::types::{Metrics, Raft, TypeConfig, Vote};
@@ -207,6 +208,7 @@ struct Inner {
     last_confirmation: Mutex<LastConfirmation>,
     /// The last leader whose entries contradicted the committed ones of this node.
     contradicting: Mutex<Option<NodeId>>,
+    candidacies: Candidacies,
     /// The snapshot that is arriving.
     assembly: Mutex<Assembly>,
     /// Set when the shutdown begins: the log may then stop without an error.
@@ -282,6 +284,7 @@ impl Topology {
             closing,
             last_confirmation,
             contradicting: Mutex::default(),
+            candidacies: Candidacies::default(),
             assembly: Mutex::default(),
             changing_membership,
         };

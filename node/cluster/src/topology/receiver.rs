@@ -1,7 +1,10 @@
 //! The answers of a node's topology log to the messages of its peers.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest};
+use parking_lot::Mutex;
 
 use super::chunks::Chunk;
 use super::message::{Appended, Request, Response};
@@ -9,6 +12,28 @@ use super::older_copy::Guard;
 use super::types::{LogId, TypeConfig, Vote};
 use super::{Inner, Topology, codec};
 use crate::clock::monotonic_ms;
+use crate::id::NodeId;
+
+/// The requests for this node's vote.
+///
+/// A quick candidate stands again several times while a slow disk saves one vote. The engine would save each
+/// of these, and so fall behind for good.
+#[derive(Default)]
+pub(super) struct Candidacies {
+    /// The last request of each candidate that waits.
+    waiting: Mutex<BTreeMap<NodeId, Vote>>,
+    voting: tokio::sync::Mutex<()>,
+}
+
+impl Candidacies {
+    /// Waits until earlier requests are answered. Returns `None` if this candidate has asked again meanwhile.
+    async fn turn(&self, vote: Vote) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        let candidate = vote.leader_id.node_id;
+        self.waiting.lock().insert(candidate, vote);
+        let turn = self.voting.lock().await;
+        self.waiting.lock().extract_if(candidate..=candidate, |_, last| *last == vote).next().map(|_| turn)
+    }
+}
 
 impl Topology {
     /// Handles one message of a peer's topology log and returns the answer. An invalid message changes
@@ -46,6 +71,7 @@ impl Topology {
 
     async fn vote(&self, vote: Vote, last_log_id: Option<LogId>) -> Result<Response, String> {
         self.guard().check_vote()?;
+        let _turn = self.inner.candidacies.turn(vote).await.ok_or("this candidate has asked again")?;
         // A leader consents to any candidacy. That candidate would reject its next heartbeat and so depose
         // it, and a refusal would only delay the successor.
         let own = self.inner.log.inspect(|_, own| own);
