@@ -192,11 +192,6 @@ impl Store {
         self.0.keydir.prefetch(&self.0.files, places.iter().copied());
     }
 
-    /// Begins to load the entries and records at these positions, like [`Store::prefetch`].
-    pub fn prefetch_positions(&self, partition: Partition, positions: &[u64]) {
-        self.0.keydir.prefetch(&self.0.files, positions.iter().map(|position| (partition, *position)));
-    }
-
     /// Returns an entry for every published record of a partition, tombstones included, ordered by position.
     /// The list of a large partition is not of one moment: publications continue between its pages.
     pub fn inventory(&self, partition: Partition) -> Vec<InventoryEntry> {

@@ -95,19 +95,6 @@ pub fn restore_on(
     restore_to(&**file_system, snapshot, to, &Progress::default())
 }
 
-/// Restores the files of a damaged snapshot that exist, like [`restore_on`]. Keys of the others are missing,
-/// or older than in the snapshot.
-pub fn restore_readable(
-    file_system: &Arc<dyn FileSystem>,
-    snapshot: &Path,
-    to: &Path,
-) -> Result<Snapshot, SnapshotError> {
-    let mut listed = files_of(&**file_system, snapshot)?;
-    let (listing, _) = list(&**file_system, snapshot)?;
-    listed.retain(|file| listing.data.binary_search(&file.id).is_ok());
-    copy_files(&**file_system, snapshot, to, &listed, &Progress::default())
-}
-
 fn restore_to(
     file_system: &dyn FileSystem,
     snapshot: &Path,

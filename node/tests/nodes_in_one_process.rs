@@ -1,9 +1,6 @@
 //! Whole nodes, without front ends, in one process: founding, joining, copies, failover, return.
 #![allow(clippy::unwrap_used)]
 
-#[path = "nodes_in_one_process/public_paths.rs"]
-mod public_paths;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

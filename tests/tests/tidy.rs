@@ -8,8 +8,6 @@
 mod exceptions;
 #[path = "tidy/imports.rs"]
 mod imports;
-#[path = "tidy/interface.rs"]
-mod interface;
 #[path = "tidy/limits.rs"]
 mod limits;
 #[path = "tidy/links.rs"]

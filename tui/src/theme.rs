@@ -77,16 +77,6 @@ impl Level {
             _ => Self::Warning,
         }
     }
-
-    /// Returns the level of a node's state; an unknown state is a warning.
-    pub fn of_state(state: &str) -> Self {
-        match state {
-            "up" => Self::Good,
-            "joining" => Self::Busy,
-            "down" => Self::Bad,
-            _ => Self::Warning,
-        }
-    }
 }
 
 /// Returns the style of values and names.

@@ -62,18 +62,8 @@ impl Node {
     }
 
     /// Serves Redis clients on `listener` with the rules of `security` until `stopping` is true; then answers
-    /// their pending requests.
-    pub async fn serve_clients(
-        self: Arc<Self>,
-        listener: TcpListener,
-        context: (Security, Arc<ClientThreads>),
-        stopping: watch::Receiver<bool>,
-    ) -> Result<(), String> {
-        self.serve_after_start((listener, None), Vec::new(), context, stopping).await
-    }
-
-    /// Does the same, and takes over the connections that have waited for the start. The second listener is
-    /// only a sentinel.
+    /// their pending requests. Takes over the connections that have waited for the start. The second listener
+    /// is only a sentinel.
     pub(crate) async fn serve_after_start(
         self: Arc<Self>,
         listeners: (TcpListener, Option<TcpListener>),

@@ -228,14 +228,6 @@ impl Workspace {
         self.long_cost.saturating_add(KEY_COST * (self.inputs.keys.len() + self.effects) as u64)
     }
 
-    /// Reserves the memory of a reply for a client.
-    ///
-    /// # Errors
-    /// There is no room for it now. The transaction is aborted.
-    pub fn count_sent(&mut self, bytes: usize) -> Result<(), Failure> {
-        if self.reserve(Part::Replies, bytes as u64) { Ok(()) } else { Err(Failure::short_of_memory()) }
-    }
-
     /// Reserves memory for a body: for its interpreter, or for one more reply. Aborts the transaction and
     /// returns `false` if there is no room now; the driver then repeats it when there is.
     #[doc(hidden)]
