@@ -11,7 +11,7 @@ use super::addresses::{Known, client_place, observed_addrs};
 use crate::cluster::state::Announcement;
 use crate::context::Context;
 use crate::control::ControlAnswer;
-use crate::frontend::keyspace::ClientPlace;
+use crate::frontend::node::ClientPlace;
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::net::Peers;
 use crate::topology::Agreement;

@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 use crate::cluster::state::Announcement;
 use crate::config::{HostName, ReachedAt, Settings};
-use crate::frontend::keyspace::ClientPlace;
+use crate::frontend::node::ClientPlace;
 use crate::net::Network;
 
 /// Time without a further address after which the list of a listener on all addresses is complete.

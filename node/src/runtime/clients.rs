@@ -7,44 +7,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_engine::cold::Portion;
 use caskade_engine::slots::{PARTITIONS, SLOTS, partition_of};
-use caskade_engine::stats::{Durations, EngineStats};
-use caskade_engine::task::TaskStatus;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
 use super::Node;
-use crate::api::backlog::{self, Job};
-use crate::api::{Event, HealStats, NodeRow, Nodes, PeerStats, Status};
-use crate::channels::{Channels, Message};
+use crate::api::{Event, NodeRow, Nodes, PeerStats, Status};
 use crate::cluster::state::{ClusterState, Member};
 use crate::cluster::view;
 use crate::config::{self, Redirect, Settings};
-use crate::data::{
-    Blocking, ChangesQuery, DatabaseSizes, Driver, FrontEnds, KeyRange, KeysInOrder, Listing, LookBack,
-    Moments, Monitors, NewRecords, Notifications, Numberings, Plane, Reach, Reading, Together,
-};
-use crate::databases::Namespace;
+use crate::data::Plane;
 use crate::documents::{Document, DocumentName};
-use crate::exchange::Ticket;
 use crate::frontend::clients::departure::Probe;
 use crate::frontend::context::FrontEndContext;
-use crate::frontend::keyspace::masters::Roster;
-use crate::frontend::keyspace::{
-    AdminRequest, ClientPlace, ClusterSlots, Keyspace, NodeStats, SlotNode, SlotRange,
-};
+use crate::frontend::node::masters::Roster;
+use crate::frontend::node::{AdminRequest, ClientPlace, ClusterSlots, NodeStats, SlotNode, SlotRange};
 use crate::frontend::security::{Held, Security};
 use crate::frontend::threads::ClientThreads;
-use crate::frontend::{http, memcached, resp};
+use crate::frontend::{self, http, memcached, resp};
 use crate::id::{Epoch, Partition};
-use crate::kv::{Correction, Failure, Newest, Operation, ScanPage};
+use crate::kv::Failure;
 use crate::logging;
 #[cfg(all(feature = "mutations", debug_assertions))]
 use crate::supervise::Part;
-use crate::tracking::Tracking;
 
 /// Slots of one partition.
 const SLOTS_PER_PARTITION: u16 = SLOTS / PARTITIONS;
@@ -74,9 +61,9 @@ impl Node {
         let stopping = self.lifecycle.or_dismissed(stopping);
         let context = self.front_end_context(context);
         let (node, access) = (Arc::clone(&self), Arc::clone(&context.security.access));
-        let keyspace = Arc::new(NodeKeyspace(self));
+        let served = Arc::new(Served(self));
         tokio::select! {
-            () = resp::serve_after_start(keyspace, context, listeners, held, stopping) => Ok(()),
+            () = resp::serve_after_start(served, context, listeners, held, stopping) => Ok(()),
             never = node.admin.watch_counters(|| {
                 (node.stats.snapshot().connections_refused, access.denials().throttled)
             }) => match never {},
@@ -95,7 +82,7 @@ impl Node {
         let stopping = self.lifecycle.or_dismissed(stopping);
         let threads = Arc::new(ClientThreads::simulated(&self.host));
         let context = self.front_end_context((Security::open(), threads));
-        resp::serve_streams(Arc::new(NodeKeyspace(self)), context, streams, stopping).await;
+        resp::serve_streams(Arc::new(Served(self)), context, streams, stopping).await;
     }
 
     /// Serves memcached clients in the same way. Both kinds of clients share the limits.
@@ -107,7 +94,7 @@ impl Node {
     ) -> Result<(), String> {
         let context = self.front_end_context(context);
         let stopping = self.lifecycle.or_dismissed(stopping);
-        memcached::serve(Arc::new(NodeKeyspace(self)), context, listener, stopping).await;
+        memcached::serve(Arc::new(Served(self)), context, listener, stopping).await;
         Ok(())
     }
 
@@ -119,7 +106,7 @@ impl Node {
         stopping: watch::Receiver<bool>,
     ) -> Result<(), String> {
         let (context, token) = (self.front_end_context(context), self.settings.http_token.clone());
-        http::serve(Arc::new(NodeKeyspace(self)), context, token, listener, stopping).await;
+        http::serve(Arc::new(Served(self)), context, token, listener, stopping).await;
         Ok(())
     }
 
@@ -146,9 +133,9 @@ impl Node {
 }
 
 /// A node, shared with its front ends.
-struct NodeKeyspace(Arc<Node>);
+struct Served(Arc<Node>);
 
-impl NodeKeyspace {
+impl Served {
     fn topology_node(&self, state: &ClusterState, member: &Member, local: Option<IpAddr>) -> SlotNode {
         let announcement = &member.announcement;
         let peer_port =
@@ -163,197 +150,22 @@ impl NodeKeyspace {
     }
 }
 
-impl Keyspace for NodeKeyspace {
-    #[inline]
-    fn reads_stale(&self) -> bool {
-        let node = &self.0;
-        node.settings.pair_stale_reads && !node.plane.has_lease() && node.topology.state().data_members() <= 2
+impl frontend::node::Node for Served {
+    fn plane(&self) -> &Arc<Plane> {
+        &self.0.plane
     }
 
-    fn cluster_ms(&self) -> u64 {
-        self.0.plane.cluster_ms()
-    }
-
-    fn correction(&self) -> Correction {
-        self.0.plane.correction()
-    }
-
-    fn submit(&self, operation: Operation) -> Ticket {
-        if self.reads_stale() {
-            return self.0.plane.submit_stale(operation);
-        }
-        self.0.plane.submit(operation)
-    }
-
-    fn read_together<'a>(
-        &'a self,
-        keys: &'a [Bytes],
-        reading: Reading,
-    ) -> BoxFuture<'a, Result<Together, Failure>> {
-        let may_be_stale = reading.may_be_stale || self.reads_stale();
-        Box::pin(self.0.plane.read_together(keys, Reading { may_be_stale, ..reading }))
-    }
-
-    fn submit_stale(&self, operation: Operation) -> Ticket {
-        self.0.plane.submit_stale(operation)
-    }
-
-    fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
-        self.0.plane.newest(keys)
-    }
-
-    fn page_at_hand(&self, page: &Bytes) -> Option<Option<Bytes>> {
-        self.0.plane.page_at_hand(page)
-    }
-
-    fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
-        self.0.plane.prefetch(keys, with_records);
-    }
-
-    fn redirects(&self) -> bool {
-        self.0.settings.redirect != Redirect::Proxy
-    }
-
-    fn reach(&self) -> Reach {
-        if self.0.settings.redirect == Redirect::Cluster { Reach::OwnPartitions } else { Reach::Cluster }
-    }
-
-    fn scan_own(
-        &self,
-        listing: Listing,
-        cursor: u64,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<ScanPage, Failure>> {
-        Box::pin(self.0.plane.walker().scan_within(Reach::OwnPartitions, listing, cursor, limit))
-    }
-
-    fn count_own(&self, namespace: Namespace) -> BoxFuture<'_, Result<u64, Failure>> {
-        Box::pin(self.0.plane.walker().count_own(namespace.stored))
+    fn redirect(&self) -> Redirect {
+        self.0.settings.redirect
     }
 
     fn elsewhere(&self, key: &[u8], readonly: bool, local: Option<IpAddr>) -> Option<ClientPlace> {
-        if !self.redirects() {
-            return None;
-        }
         let (node, partition) = (&self.0, partition_of(key));
         let state = node.topology.state();
         let copies = state.partition(partition).filter(|_| state.is_live_primary(partition))?;
         let primary = copies.primary().filter(|primary| *primary != node.id)?;
         let member = state.members.get(&primary).filter(|_| !(readonly && copies.is_in_sync(node.id)))?;
         Some(node.addresses.client_place(&member.announcement, local))
-    }
-
-    fn scan(&self, cursor: u64, limit: usize) -> BoxFuture<'_, Result<ScanPage, Failure>> {
-        Box::pin(self.0.plane.scan(cursor, limit))
-    }
-
-    fn keys_in_order(&self, range: KeyRange, limit: usize) -> BoxFuture<'_, Result<KeysInOrder, Failure>> {
-        Box::pin(async move { self.0.plane.walker().keys_in_order(&range, limit).await })
-    }
-
-    fn scan_of(
-        &self,
-        listing: Listing,
-        cursor: u64,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<ScanPage, Failure>> {
-        Box::pin(self.0.plane.walker().scan_of(listing, cursor, limit))
-    }
-
-    fn keys_in_order_of(
-        &self,
-        namespace: Namespace,
-        range: KeyRange,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<KeysInOrder, Failure>> {
-        Box::pin(async move { self.0.plane.walker().keys_in_order_of(namespace, &range, limit).await })
-    }
-
-    fn count_databases(&self) -> BoxFuture<'_, Result<DatabaseSizes, Failure>> {
-        Box::pin(self.0.plane.walker().count_databases())
-    }
-
-    fn empty_partitions(&self, only: Option<u16>) -> BoxFuture<'_, Result<(), Failure>> {
-        Box::pin(self.0.plane.walker().empty_partitions(only))
-    }
-
-    fn capacity(&self) -> Option<&crate::data::Capacity> {
-        Some(self.0.plane.capacity())
-    }
-
-    fn numberings(&self) -> Option<&Numberings> {
-        Some(self.0.plane.numberings())
-    }
-
-    fn changes(&self, query: ChangesQuery, readonly: bool) -> BoxFuture<'_, Result<NewRecords, Failure>> {
-        Box::pin(async move {
-            let plane = &self.0.plane;
-            let copy = if readonly { plane.walker().changes_of_copy(query).await? } else { None };
-            match copy {
-                Some(found) => Ok(found),
-                None => plane.changes(query).await,
-            }
-        })
-    }
-
-    fn channels(&self) -> &Arc<Channels> {
-        self.0.plane.channels()
-    }
-
-    fn tracking(&self) -> &Arc<Tracking> {
-        self.0.plane.tracking()
-    }
-
-    fn listen(&self) {
-        self.0.plane.listen();
-    }
-
-    fn note_reads(&self, keys: &[Bytes]) {
-        self.0.plane.note_reads(keys);
-    }
-
-    fn notifications(&self) -> &Notifications {
-        self.0.plane.notifications()
-    }
-
-    fn look_back(&self) -> Option<&Arc<LookBack>> {
-        Some(self.0.plane.look_back())
-    }
-
-    fn next_round(&self, asked: Vec<(Partition, u64)>) -> BoxFuture<'_, Option<Vec<Portion>>> {
-        Box::pin(self.0.plane.walker().next_round(asked))
-    }
-
-    fn moments(&self) -> Option<&Arc<Moments>> {
-        Some(self.0.plane.moments())
-    }
-
-    fn blocking(&self) -> Option<&Blocking> {
-        Some(self.0.plane.blocking())
-    }
-
-    fn front_ends(&self) -> Option<&FrontEnds> {
-        Some(self.0.plane.front_ends())
-    }
-
-    fn driver(&self) -> Option<Driver> {
-        Some(self.0.plane.driver())
-    }
-
-    fn uses_protocol_2(&self) -> bool {
-        self.0.plane.state().uses_protocol_2()
-    }
-
-    fn monitors(&self) -> Option<&Arc<Monitors>> {
-        Some(self.0.plane.monitors())
-    }
-
-    fn replication_times(&self) -> Durations {
-        self.0.plane.replication_times()
-    }
-
-    fn publish(&self, message: Message) -> BoxFuture<'_, u64> {
-        Box::pin(self.0.plane.publish(message))
     }
 
     fn document(&self, name: DocumentName) -> Document {
@@ -390,22 +202,6 @@ impl Keyspace for NodeKeyspace {
 
     fn on_shared_change(&self, follower: Box<dyn Fn() + Send + Sync>) {
         self.0.member.on_shared_change(follower);
-    }
-
-    fn expired_keys(&self) -> u64 {
-        self.0.plane.expired_keys()
-    }
-
-    fn walk_of_slot(&self, slot: u16) -> (u64, u64) {
-        Plane::cursors_of(slot / SLOTS_PER_PARTITION)
-    }
-
-    fn count(&self) -> BoxFuture<'_, Result<u64, Failure>> {
-        Box::pin(self.0.plane.walker().count())
-    }
-
-    fn count_expiring(&self) -> BoxFuture<'_, Result<u64, Failure>> {
-        Box::pin(self.0.plane.walker().count_expiring())
     }
 
     fn cluster_slots(&self, local: Option<IpAddr>) -> ClusterSlots {
@@ -480,19 +276,6 @@ impl Keyspace for NodeKeyspace {
         });
     }
 
-    fn store(&self) -> (EngineStats, Option<TaskStatus>) {
-        let engine = self.0.plane.engine();
-        (EngineStats { live_keys: engine.client_keys(), ..engine.stats() }, engine.merge_status())
-    }
-
-    fn healing(&self) -> HealStats {
-        self.0.plane.healer().stats()
-    }
-
-    fn backlogs(&self) -> Vec<(Job, backlog::Reading)> {
-        self.0.plane.job_readings()
-    }
-
     fn peers(&self) -> PeerStats {
         self.0.admin.peer_figures()
     }
@@ -503,10 +286,6 @@ impl Keyspace for NodeKeyspace {
 
     fn nodes(&self) -> Nodes {
         self.0.admin.nodes(None)
-    }
-
-    fn can_write(&self) -> bool {
-        self.0.plane.can_write()
     }
 
     fn leased_epoch(&self) -> Option<u64> {

@@ -156,6 +156,7 @@ impl Node {
         });
         plane.set_functions(caskade_commands::function);
         plane.repeat_writes(parts.settings.repeat_writes);
+        plane.allow_stale_reads_in_pair(parts.settings.pair_stale_reads);
         plane.redundancy().set_followers_min(parts.settings.min_replicas_to_write);
         plane.notifications().select(parts.settings.notify_keyspace_events);
         plane.look_back().begin_by(from_settings::history_limits(&parts.settings));

@@ -87,11 +87,11 @@ pub use numbering::Numberings;
 pub use plane::Plane;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
-pub use plane::samples::serving_alone;
+pub use plane::samples::{Pair, Passage, serving_alone};
 #[doc(hidden)]
 pub use route::{
     Abort, Alone, Blocking, Body, Delivery, Done, Driver, InFlight, Output, Part, Presence, Reading,
-    Sequencer, SharedWorkspace, Slice, Store, Together, TransactionCounts, Turn, Waiter, Work, Workspace,
+    Sequencer, SharedWorkspace, Slice, Together, TransactionCounts, Turn, Waiter, Work, Workspace,
     behind_failure, stops_pipeline,
 };
 #[doc(hidden)]

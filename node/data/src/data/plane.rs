@@ -9,7 +9,8 @@ use caskade_engine::SyncPolicy;
 use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
-use caskade_engine::stats::{DataFileStats, Durations};
+use caskade_engine::stats::{DataFileStats, Durations, EngineStats};
+use futures::future::BoxFuture;
 
 use super::capacity::Capacity;
 use super::cells::Cells;
@@ -37,6 +38,7 @@ use crate::channels::Channels;
 use crate::cluster::standing::Standing;
 use crate::cluster::state::ClusterState;
 use crate::cluster::time::TimeReport;
+use crate::databases::Directory;
 use crate::disk::DiskState;
 use crate::exchange::Ticket;
 use crate::id::{Incarnation, NodeId, Partition};
@@ -122,7 +124,6 @@ impl Plane {
     }
 
     /// Waits until [`Plane::follow`] can take this state without breaking the order of a pipeline.
-    #[doc(hidden)]
     pub async fn prepare_to_follow(&self, state: &ClusterState) {
         if self.roles.end_sole_order(state) {
             // After a time-out the clients of these writes have an error.
@@ -134,21 +135,29 @@ impl Plane {
     ///
     /// # Errors
     /// A transaction stays unfinished.
-    #[doc(hidden)]
     pub async fn settle_shares(&self) -> Result<(), Failure> {
         self.walker.settle(&self.cells.serving()).await
     }
 
     /// Returns the memory for this node's requests.
-    #[doc(hidden)]
     pub fn pool(&self) -> &Arc<crate::pool::Pool> {
         &self.shared.pool
     }
 
     /// Sets whether forwarded writes of strings get a receipt, so that they can be repeated.
-    #[doc(hidden)]
     pub fn repeat_writes(&self, repeats: bool) {
         self.router.receipts.repeats_writes.store(repeats, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Sets whether all reads may be stale while a cluster of at most two data nodes gives this one no lease.
+    pub fn allow_stale_reads_in_pair(&self, allows: bool) {
+        self.committer.reader.is_stale_in_pair.store(allows, Ordering::Relaxed);
+    }
+
+    /// Returns whether all clients get stale reads now (rule R11).
+    #[inline]
+    pub fn reads_stale(&self) -> bool {
+        self.committer.reader.reads_stale()
     }
 
     /// Returns whether the last followed state is to be followed again: the disk had no room to adopt all of
@@ -172,6 +181,11 @@ impl Plane {
         &self.shared.engine
     }
 
+    /// Returns statistics of the store, in which only the keys of clients count as live.
+    pub fn store_stats(&self) -> EngineStats {
+        EngineStats { live_keys: self.engine().client_keys(), ..self.engine().stats() }
+    }
+
     /// Returns the limits with which the node started.
     pub fn limits(&self) -> &DataLimits {
         &self.shared.limits
@@ -185,45 +199,38 @@ impl Plane {
     }
 
     /// Ends the waits of all background work for its budget, after a change of that budget's rate.
-    #[doc(hidden)]
     pub fn release_background_work(&self) {
         self.shared.engine.budget().whole().release_waiters();
         self.shared.live.end_pauses();
     }
 
     /// Returns the rate budget of copies and verifications.
-    #[doc(hidden)]
     pub fn copies_budget(&self) -> &Budget {
         &self.shared.background
     }
 
     /// Takes the pacer's limit of copies, at a steady interval. Returns the bytes a second that the copies
     /// which restore redundancy need in the budget of all background work.
-    #[doc(hidden)]
     pub fn limit_restoring(&self, limit: Option<u64>) -> u64 {
         self.reconciler.pace.limit_restoring(limit)
     }
 
     /// Returns this node's part in keeping each write on several disks.
-    #[doc(hidden)]
     pub fn redundancy(&self) -> &Redundancy {
         &self.shared.redundancy
     }
 
     /// Returns the standing of this node's copies in a topology log that it has given up.
-    #[doc(hidden)]
     pub fn standing(&self) -> Option<&Standing> {
         self.shared.standing.as_ref()
     }
 
     /// Returns the standing to keep before this node gives up the topology log with this state.
-    #[doc(hidden)]
     pub fn standing_in(&self, state: &ClusterState) -> Option<Standing> {
         self.roles.standing_in(state)
     }
 
     /// Returns this node's lease.
-    #[doc(hidden)]
     pub fn lease(&self) -> &OwnLease {
         &self.shared.lease
     }
@@ -245,37 +252,38 @@ impl Plane {
     }
 
     /// Returns the commands that this node records, and the monitors that it serves.
+    #[inline]
     pub fn monitors(&self) -> &Arc<Monitors> {
         &self.monitors
     }
 
     /// Returns the numbering of the databases.
-    #[doc(hidden)]
     pub fn numberings(&self) -> &Numberings {
         &self.numberings
     }
 
+    /// Returns the numbering that this node has applied, and its users.
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.shared.databases
+    }
+
     /// Returns the limits of the databases.
-    #[doc(hidden)]
     pub fn capacity(&self) -> &Arc<Capacity> {
         &self.capacity
     }
 
     /// Returns the part that serves blocked clients.
-    #[doc(hidden)]
     #[inline]
     pub fn blocking(&self) -> &Blocking {
         &self.blocking
     }
 
     /// Returns the front ends of all nodes.
-    #[doc(hidden)]
     pub fn front_ends(&self) -> &FrontEnds {
         &self.front_ends
     }
 
     /// Returns the driver of the transactions that enter at this node.
-    #[doc(hidden)]
     pub fn driver(&self) -> Driver {
         Driver::of(&self.committer)
     }
@@ -286,13 +294,11 @@ impl Plane {
     }
 
     /// Returns whether the store works, and its disk takes new data.
-    #[doc(hidden)]
     pub fn can_write(&self) -> bool {
         !self.store_failed() && matches!(self.shared.disks.own_state(), DiskState::Ok | DiskState::Low)
     }
 
     /// Returns whether this node is the primary of a partition whose last writes it has yet to collect.
-    #[doc(hidden)]
     pub fn is_recovering(&self) -> bool {
         self.cells.is_recovering()
     }
@@ -334,20 +340,17 @@ impl Plane {
     }
 
     /// Returns the distance of Unix time, which clients see, from cluster time.
-    #[doc(hidden)]
     pub fn correction(&self) -> Correction {
         self.shared.correction()
     }
 
     /// Returns by how many milliseconds this node's wall clock is ahead of the time that clients see; `None`
     /// while the node only guesses that time.
-    #[doc(hidden)]
     pub fn clock_offset_ms(&self) -> Option<i64> {
         Some(self.shared.time.report().offset_ms?.saturating_sub(self.correction().0))
     }
 
     /// Returns this node's estimate of cluster time.
-    #[doc(hidden)]
     pub fn time(&self) -> &ClusterTime {
         &self.shared.time
     }
@@ -362,10 +365,11 @@ impl Plane {
         self.shared.time.report()
     }
 
-    /// Starts an operation; never blocks.
+    /// Starts an operation; never blocks. One that completes later sends its answer exactly once, or drops
+    /// the sender: the outcome is then unknown.
     #[inline]
     pub fn submit(&self, operation: Operation) -> Ticket {
-        self.router.submit(operation)
+        self.committer.reader.submit(operation)
     }
 
     /// Starts an operation like [`Plane::submit`], but answers reads from this node's own copy while it has
@@ -378,9 +382,13 @@ impl Plane {
     ///
     /// # Errors
     /// A key cannot be read.
-    #[doc(hidden)]
-    pub async fn read_together(&self, keys: &[Bytes], reading: Reading) -> Result<Together, Failure> {
-        self.committer.reader.read_together(keys, reading).await
+    pub fn read_together<'a>(
+        &'a self,
+        keys: &'a [Bytes],
+        reading: Reading,
+    ) -> BoxFuture<'a, Result<Together, Failure>> {
+        let may_be_stale = reading.may_be_stale || self.reads_stale();
+        Box::pin(self.committer.reader.read_together(keys, Reading { may_be_stale, ..reading }))
     }
 
     /// Begins to load those of the keys into the processor's cache whose primary this node is.
@@ -394,11 +402,6 @@ impl Plane {
     #[inline]
     pub fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
         self.router.newest(keys)
-    }
-
-    /// Returns the newest state of a page, published or pending; `None`: read it by [`Plane::submit`].
-    pub fn page_at_hand(&self, page: &Bytes) -> Option<Option<Bytes>> {
-        self.cells.page_at_hand(page)
     }
 
     /// Returns the number of keys that this node, as their primary, found expired and removed or replaced
@@ -456,7 +459,6 @@ impl Plane {
     }
 
     /// Returns the board of these tasks.
-    #[doc(hidden)]
     pub fn tasks(&self) -> &TaskBoard {
         &self.tasks
     }
@@ -499,19 +501,16 @@ impl Plane {
     }
 
     /// Returns the part that answers requests about many keys.
-    #[doc(hidden)]
     pub fn walker(&self) -> &Walker {
         &self.walker
     }
 
     /// Returns whether a thread holds the lock of any partition. For tests.
-    #[doc(hidden)]
     pub fn has_locked_partition(&self) -> bool {
         self.cells.has_locked_partition()
     }
 
     /// Lets all partitions write origins, as they do after a give-up (rule R32). For tests.
-    #[doc(hidden)]
     pub fn assume_give_up(&self) {
         self.cells.shared.view.assume_give_up();
     }
@@ -538,19 +537,16 @@ impl Plane {
     }
 
     /// Returns the free disk space of this node and of others.
-    #[doc(hidden)]
     pub fn disks(&self) -> &Disks {
         &self.shared.disks
     }
 
     /// Returns the waits of this node for its own disk.
-    #[doc(hidden)]
     pub fn disk_waits(&self) -> &DiskWaits {
         &self.shared.disk_waits
     }
 
     /// Samples these waits; one of `limit_ms` makes the disk overdue.
-    #[doc(hidden)]
     pub fn sample_disk(&self, limit_ms: u64) -> Waited {
         let Shared { engine, disks, disk_waits, host, .. } = &*self.shared;
         // Appends to a full disk fail quickly, and add no bytes.
@@ -566,7 +562,6 @@ impl Plane {
     }
 
     /// Answers the requests that have waited too long for a pending write.
-    #[doc(hidden)]
     pub fn answer_overdue_writes(&self) {
         if self.in_flight().0 > 0 {
             self.maintenance.answer_overdue_writes();
@@ -574,43 +569,36 @@ impl Plane {
     }
 
     /// Returns whether another node proves that it is quick. Needs version 2 of the peer protocol.
-    #[doc(hidden)]
     pub async fn probe(&self, node: NodeId) -> bool {
         self.shared.probe(node, 0).await
     }
 
     /// Notes whether another node reports an overdue disk. Returns whether that has changed.
-    #[doc(hidden)]
     pub fn note_overdue(&self, node: NodeId, is_overdue: bool) -> bool {
         self.shared.probations.lock().note_overdue(node, is_overdue)
     }
 
     /// Returns whether another node reports an overdue disk.
-    #[doc(hidden)]
     pub fn is_overdue(&self, node: NodeId) -> bool {
         self.shared.probations.lock().is_overdue(node)
     }
 
     /// Returns the memory of all nodes.
-    #[doc(hidden)]
     pub fn memory(&self) -> &super::shared::Memory {
         &self.shared.memory
     }
 
     /// Returns the figures of this node's memory and of the copies that wait for it.
-    #[doc(hidden)]
     pub fn pressure(&self) -> Pressure {
         Pressure { copies_without_room: self.shared.copies_without_room(), ..self.shared.memory.own() }
     }
 
     /// Lets the primaries of a simulation begin a new term at this sequence.
-    #[doc(hidden)]
     pub fn renew_terms_at(&self, sequence: u64) {
         self.shared.renewed_at.store(sequence, Ordering::Relaxed);
     }
 
     /// Measures this node's disk, for as long as the node runs.
-    #[doc(hidden)]
     pub async fn run_measurements(self: Arc<Self>) {
         self.shared.disks.run_measurements().await;
     }
@@ -621,20 +609,17 @@ impl Plane {
     }
 
     /// Returns the part that restores damaged records.
-    #[doc(hidden)]
     pub fn healer(&self) -> &Arc<Healer> {
         &self.healer
     }
 
     /// Begins to compare all partitions that this node serves now with their copies. Returns `false` if such
     /// a comparison is running.
-    #[doc(hidden)]
     pub fn begin_comparison(&self) -> bool {
         self.copier.begin_comparison()
     }
 
     /// Returns whether a comparison that [`Plane::begin_comparison`] has begun is running.
-    #[doc(hidden)]
     pub fn is_comparing(&self) -> bool {
         self.copier.is_comparing()
     }

@@ -16,8 +16,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::moves::{Bar, Step};
-use super::keyspace::Keyspace;
+use super::node::Node;
 use crate::api::databases::{DATABASES_MAX, Databases, Move};
+use crate::data::Plane;
 use crate::databases::{Directory, DirectoryUser, Namespace, Numbering};
 use crate::documents::DocumentName;
 use crate::kv::Failure;
@@ -141,11 +142,6 @@ fn held() -> Failure {
     )
 }
 
-/// Returns the numbering of a keyspace; for one that has none, the default.
-pub(super) fn directory_of(keyspace: &dyn Keyspace) -> Arc<Directory> {
-    keyspace.numberings().map(|numberings| Arc::clone(numberings.directory())).unwrap_or_default()
-}
-
 /// A change of the numbering.
 #[derive(Debug)]
 pub(super) enum Change {
@@ -175,7 +171,7 @@ impl Change {
     ///
     /// # Errors
     /// The database has keys or is moving, or a condition of the change cannot be checked.
-    async fn apply(&mut self, keyspace: &dyn Keyspace, former: &Numbering) -> Result<Databases, ChangeError> {
+    async fn apply(&mut self, plane: &Plane, former: &Numbering) -> Result<Databases, ChangeError> {
         let before = &former.databases;
         let mut after = before.clone();
         match *self {
@@ -185,21 +181,21 @@ impl Change {
             }
             Self::Place { number, is_together } if before.is_together(number) != is_together => {
                 moves::check_unmoved(before, &[number])?;
-                if let keys @ 1.. = keys_of(keyspace, before.stored(number)).await? {
+                if let keys @ 1.. = keys_of(plane, before.stored(number)).await? {
                     return Err(ChangeError::NotEmpty(number, keys));
                 }
                 after.place(number, is_together);
             }
             Self::Place { .. } => {}
-            Self::Move(ref mut step) => step.apply(keyspace, former, &mut after).await?,
+            Self::Move(ref mut step) => step.apply(plane, former, &mut after).await?,
         }
         Ok(after)
     }
 }
 
 /// Returns the number of the keys of a stored database.
-async fn keys_of(keyspace: &dyn Keyspace, stored: u16) -> Result<u64, Failure> {
-    Ok(keyspace.count_databases().await?.get(&stored).map_or(0, |size| size.keys))
+async fn keys_of(plane: &Plane, stored: u16) -> Result<u64, Failure> {
+    Ok(plane.walker().count_databases().await?.get(&stored).map_or(0, |size| size.keys))
 }
 
 /// Failure of a change.
@@ -223,13 +219,13 @@ impl From<Failure> for ChangeError {
 ///
 /// # Errors
 /// Nothing was changed, unless the failure is [`Failure::Unknown`].
-pub(super) async fn change(keyspace: &dyn Keyspace, mut change: Change) -> Result<Databases, ChangeError> {
-    let numberings = keyspace.numberings().ok_or_else(|| unchanged("this server has one database"))?;
+pub(super) async fn change(node: &dyn Node, mut change: Change) -> Result<Databases, ChangeError> {
+    let numberings = node.plane().numberings();
     let held = timeout(WAIT_MAX, async {
         loop {
             let free = numberings.directory().wait_for(|numbering| !numbering.is_held).await;
             // First without a hold, so that no client waits for a change that cannot succeed.
-            if change.apply(keyspace, &free).await? == free.databases {
+            if change.apply(node.plane(), &free).await? == free.databases {
                 return Ok(ControlFlow::Break(free.databases.clone()));
             }
             numberings.settle_all(free.since).await?;
@@ -237,7 +233,7 @@ pub(super) async fn change(keyspace: &dyn Keyspace, mut change: Change) -> Resul
             if free.databases.moving().is_none() {
                 hold.copied_after = numberings.term_floors().into_iter().min().unwrap_or(0);
             }
-            match replace(keyspace, &free, hold).await {
+            match replace(node, &free, hold).await {
                 Ok(Some(held)) => return Ok(ControlFlow::Continue(held)),
                 Ok(None) => drop(numberings.directory().wait_for(|found| found.since > free.since).await),
                 Err(why) => return Err(ChangeError::from(unchanged(&why))),
@@ -250,8 +246,8 @@ pub(super) async fn change(keyspace: &dyn Keyspace, mut change: Change) -> Resul
     };
     let prepared = async {
         numberings.settle_all(held.since).await?;
-        let mut after = change.apply(keyspace, &held).await?;
-        let raised = continuity::raise_offsets(keyspace, &held, &mut after, change.versions());
+        let mut after = change.apply(node.plane(), &held).await?;
+        let raised = continuity::raise_offsets(node.plane(), &held, &mut after, change.versions());
         let raised =
             timeout(moves::CHECK_MAX, raised).await.map_err(|_| unchanged("the nodes were too slow"))?;
         raised.map_err(|why| unchanged(&why))?;
@@ -260,21 +256,21 @@ pub(super) async fn change(keyspace: &dyn Keyspace, mut change: Change) -> Resul
     let mut databases = match prepared.await {
         Ok(databases) => databases,
         Err(error) => {
-            release(keyspace, &held).await;
+            release(node, &held).await;
             return Err(error);
         }
     };
     databases.epoch = held.since;
     if matches!(change, Change::Swap(..)) {
-        databases.swapped_ms = keyspace.cluster_ms();
+        databases.swapped_ms = node.plane().cluster_ms();
     }
-    let changed = write(keyspace, &held, databases, true).await.map_err(|_| unknown())?;
+    let changed = write(node, &held, databases, true).await.map_err(|_| unknown())?;
     let changed = changed.ok_or_else(|| unchanged("the nodes were too slow"))?;
     // The change stands in any case: a node that misses it runs no command on keys until it has it.
     if let Err(failure) = numberings.settle_all(changed.since).await {
         tracing::warn!(%failure, "a node is late for a change of the databases; its clients wait");
     }
-    release(keyspace, &changed).await;
+    release(node, &changed).await;
     Ok(changed.databases)
 }
 
@@ -289,15 +285,15 @@ impl Standstill {
     /// Stops the commands on keys of all other connections, for at most [`HOLD_MAX`]. The caller is the only
     /// command in flight of its connection. Returns `None` if the cluster cannot hold its numbering now.
     /// Another client may change the databases during the call.
-    pub(super) async fn begin(keyspace: &dyn Keyspace) -> Option<Self> {
-        let numberings = keyspace.numberings().filter(|_| keyspace.uses_protocol_2())?;
+    pub(super) async fn begin(node: &dyn Node) -> Option<Self> {
+        let numberings = node.plane().state().uses_protocol_2().then(|| node.plane().numberings())?;
         let directory = numberings.directory();
         let (_excuse, deadline) = (directory.excuse(), Instant::now() + WAIT_MAX);
         let mut since = 0;
         loop {
             let free = directory.wait_for(move |found| !found.is_held && found.since >= since);
             let free = timeout_at(deadline, free).await.ok()?;
-            if let Some(held) = write(keyspace, &free, free.databases.clone(), true).await.ok()? {
+            if let Some(held) = write(node, &free, free.databases.clone(), true).await.ok()? {
                 let is_settled = numberings.settle_those_up(held.since).await.is_ok();
                 return Some(Self { held, is_settled });
             }
@@ -306,19 +302,19 @@ impl Standstill {
     }
 
     /// Returns whether no other command has used a key since the begin.
-    pub(super) fn is_unbroken(&self, keyspace: &dyn Keyspace) -> bool {
-        self.is_settled && keyspace.document(DocumentName::DATABASES).since == self.held.since
+    pub(super) fn is_unbroken(&self, node: &dyn Node) -> bool {
+        self.is_settled && node.document(DocumentName::DATABASES).since == self.held.since
     }
 
     /// Lets the other connections continue.
-    pub(super) async fn end(self, keyspace: &dyn Keyspace) {
-        release(keyspace, &self.held).await;
+    pub(super) async fn end(self, node: &dyn Node) {
+        release(node, &self.held).await;
     }
 }
 
 /// Holds or releases a numbering, as [`replace`] does. A pause lasts through a hold, and ends with it.
 async fn write(
-    keyspace: &dyn Keyspace,
+    node: &dyn Node,
     former: &Numbering,
     databases: Databases,
     is_held: bool,
@@ -330,42 +326,38 @@ async fn write(
             *new.changes.entry(number).or_default() += 1;
         }
     }
-    replace(keyspace, former, new).await
+    replace(node, former, new).await
 }
 
 /// Replaces a numbering. Returns the new one; `None` if another has replaced it.
-async fn replace(
-    keyspace: &dyn Keyspace,
-    former: &Numbering,
-    new: Numbering,
-) -> Result<Option<Numbering>, String> {
+async fn replace(node: &dyn Node, former: &Numbering, new: Numbering) -> Result<Option<Numbering>, String> {
     let new = Numbering { replaces: former.since, since: former.since, ..new };
-    if !keyspace.write_document(DocumentName::DATABASES, former.since, new.encode()).await? {
+    if !node.write_document(DocumentName::DATABASES, former.since, new.encode()).await? {
         return Ok(None);
     }
     // If a later text has followed, the next write of the caller must fail: it gets the replaced epoch.
-    let found = Numbering::read(&keyspace.document(DocumentName::DATABASES));
+    let found = Numbering::read(&node.document(DocumentName::DATABASES));
     Ok(Some(if found.replaces == former.since { found } else { new }))
 }
 
 /// Ends a hold or a pause. If that fails, [`release_abandoned`] does it.
-async fn release(keyspace: &dyn Keyspace, held: &Numbering) {
-    if let Err(error) = write(keyspace, held, held.databases.clone(), false).await {
+async fn release(node: &dyn Node, held: &Numbering) {
+    if let Err(error) = write(node, held, held.databases.clone(), false).await {
         tracing::warn!(error, "cannot end a change of the databases; commands on keys wait; retrying");
     }
 }
 
 /// Ends each hold or pause that lasts for [`HOLD_MAX`], because its author may have died.
-pub(super) async fn release_abandoned(keyspace: &dyn Keyspace) -> ! {
-    let directory = directory_of(keyspace);
+pub(super) async fn release_abandoned(node: &dyn Node) -> ! {
+    let directory = node.plane().directory();
     loop {
         let held = directory.wait_for(|numbering| numbering.is_held || numbering.is_paused).await;
         let ended = directory.wait_for(|numbering| *numbering != *held);
         if timeout(HOLD_MAX, ended).await.is_err() {
             // After a restart, this node may hold a numbering by itself.
-            let committed = Numbering::decode(&keyspace.document(DocumentName::DATABASES));
+            let committed = Numbering::decode(&node.document(DocumentName::DATABASES));
             if let Some(committed) = committed.filter(|committed| *committed == *held) {
-                release(keyspace, &committed).await;
+                release(node, &committed).await;
             }
         }
     }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use crate::data::Listing;
 use crate::databases::Namespace;
-use crate::frontend::databases::{Standstill, directory_of};
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::databases::Standstill;
+use crate::frontend::node::Node;
 use crate::kv::{Action, Failure, Operation, Outcome};
 use crate::tracking::Invalidation;
 
@@ -34,29 +34,29 @@ const COUNT_TRIES: usize = 4;
 /// # Errors
 /// The first failure of a scan or a delete. Keys before it are removed, keys after it are not. The caller may
 /// retry.
-pub async fn flush(keyspace: &dyn Keyspace, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
-    flush_of(keyspace, None, kept).await
+pub async fn flush(node: &dyn Node, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
+    flush_of(node, None, kept).await
 }
 
 /// Removes the keys of one stored database as [`flush`] does.
 pub(super) async fn flush_database(
-    keyspace: &dyn Keyspace,
+    node: &dyn Node,
     stored: u16,
     kept: &HashSet<Bytes>,
 ) -> Result<u64, Failure> {
-    flush_of(keyspace, Some(stored), kept).await
+    flush_of(node, Some(stored), kept).await
 }
 
-async fn flush_of(keyspace: &dyn Keyspace, only: Option<u16>, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
-    keyspace.tracking().invalidate(&Invalidation::All);
-    if is_empty(keyspace, only).await {
+async fn flush_of(node: &dyn Node, only: Option<u16>, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
+    node.plane().tracking().invalidate(&Invalidation::All);
+    if node.plane().numberings().is_empty(only).await {
         return Ok(0);
     }
-    let counted = count(keyspace, only).await;
-    match remove_counted(keyspace, only, kept, counted).await {
+    let counted = count(node, only).await;
+    match remove_counted(node, only, kept, counted).await {
         // That error promises that nothing has changed, but other partitions may have had enough copies.
         Err(failure)
-            if failure.is_no_replicas() && (counted.is_none() || count(keyspace, only).await != counted) =>
+            if failure.is_no_replicas() && (counted.is_none() || count(node, only).await != counted) =>
         {
             Err(Failure::Refused("some partitions have too few copies for min_replicas_to_write".to_owned()))
         }
@@ -65,7 +65,7 @@ async fn flush_of(keyspace: &dyn Keyspace, only: Option<u16>, kept: &HashSet<Byt
 }
 
 async fn remove_counted(
-    keyspace: &dyn Keyspace,
+    node: &dyn Node,
     only: Option<u16>,
     kept: &HashSet<Bytes>,
     counted: Option<u64>,
@@ -75,37 +75,32 @@ async fn remove_counted(
     if counted.is_none_or(|keys| keys > AT_ONCE_KEYS_MAX) {
         let dropped = counted.filter(|keys| *keys >= LARGE_KEYS && kept.is_empty());
         if dropped.is_some() {
-            keyspace.empty_partitions(only).await?;
+            node.plane().walker().empty_partitions(only).await?;
         }
-        removed = walk(keyspace, only, kept).await?.max(dropped.unwrap_or(0));
-        if is_empty(keyspace, only).await {
+        removed = walk(node, only, kept).await?.max(dropped.unwrap_or(0));
+        if node.plane().numberings().is_empty(only).await {
             return Ok(removed);
         }
     }
-    let directory = directory_of(keyspace);
+    let directory = node.plane().directory();
     let number = only.map(|stored| directory.present().databases.number_of(stored));
-    let standstill = Standstill::begin(keyspace).await;
+    let standstill = Standstill::begin(node).await;
     // A SWAPDB may have come first. A flush that has had no effect yet then follows it.
     let stored = number.map(|number| directory.present().databases.stored(number));
     let rest = match stored == only || removed == 0 && kept.is_empty() {
-        true => last_walks(keyspace, stored, kept, standstill.as_ref()).await,
+        true => last_walks(node, stored, kept, standstill.as_ref()).await,
         false => Err(Failure::Refused("SWAPDB has given the other keys another number".to_owned())),
     };
     if let Some(standstill) = standstill {
-        standstill.end(keyspace).await;
+        standstill.end(node).await;
     }
     Ok(removed + rest?)
 }
 
-async fn is_empty(keyspace: &dyn Keyspace, only: Option<u16>) -> bool {
-    let Some(numberings) = keyspace.numberings() else { return false };
-    numberings.is_empty(only).await
-}
-
-async fn count(keyspace: &dyn Keyspace, only: Option<u16>) -> Option<u64> {
-    let (mut counted, mut tries) = (keyspace.count_databases().await, 1..COUNT_TRIES);
+async fn count(node: &dyn Node, only: Option<u16>) -> Option<u64> {
+    let (mut counted, mut tries) = (node.plane().walker().count_databases().await, 1..COUNT_TRIES);
     while counted.is_err() && tries.next().is_some() {
-        counted = keyspace.count_databases().await;
+        counted = node.plane().walker().count_databases().await;
     }
     let mut sizes = counted.ok()?;
     sizes.retain(|stored, _| only.is_none_or(|only| only == *stored));
@@ -114,16 +109,16 @@ async fn count(keyspace: &dyn Keyspace, only: Option<u16>) -> Option<u64> {
 
 /// Walks once in a standstill, and otherwise until a walk finds no key, at most [`WALKS_MAX`] times.
 async fn last_walks(
-    keyspace: &dyn Keyspace,
+    node: &dyn Node,
     only: Option<u16>,
     kept: &HashSet<Bytes>,
     standstill: Option<&Standstill>,
 ) -> Result<u64, Failure> {
     let mut removed = 0;
     for _ in 0..WALKS_MAX {
-        let found = walk(keyspace, only, kept).await?;
+        let found = walk(node, only, kept).await?;
         removed += found;
-        if found == 0 || standstill.is_some_and(|it| it.is_unbroken(keyspace)) {
+        if found == 0 || standstill.is_some_and(|it| it.is_unbroken(node)) {
             break;
         }
     }
@@ -131,29 +126,30 @@ async fn last_walks(
 }
 
 /// Removes the keys that exist from the begin of the call to its end.
-async fn walk(keyspace: &dyn Keyspace, only: Option<u16>, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
+async fn walk(node: &dyn Node, only: Option<u16>, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
     // This walk waits for a failover, which the count does not.
-    let mut removed = remove(keyspace, only.unwrap_or(0), kept).await?;
+    let mut removed = remove(node, only.unwrap_or(0), kept).await?;
     if only.is_none() {
-        for stored in keyspace.count_databases().await?.into_keys().filter(|stored| *stored != 0) {
-            removed += remove(keyspace, stored, kept).await?;
+        for stored in node.plane().walker().count_databases().await?.into_keys().filter(|stored| *stored != 0)
+        {
+            removed += remove(node, stored, kept).await?;
         }
     }
     Ok(removed)
 }
 
-async fn remove(keyspace: &dyn Keyspace, stored: u16, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
+async fn remove(node: &dyn Node, stored: u16, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
     // In all partitions: a write whose outcome was unknown may have arrived after a change of the placement.
     let listing = Listing { namespace: Namespace { stored, is_together: false }, type_flags: None };
     let (mut removed, mut cursor) = (0, 0);
     loop {
-        let page = keyspace.scan_of(listing, cursor, IN_FLIGHT_MAX).await?;
+        let page = node.plane().walker().scan_of(listing, cursor, IN_FLIGHT_MAX).await?;
         let mut keys = page.keys.into_iter().filter(|key| !kept.contains(key)).peekable();
         // A page may be longer than requested.
         while keys.peek().is_some() {
             let step = keys.by_ref().take(IN_FLIGHT_MAX);
             let tickets: Vec<_> =
-                step.map(|key| keyspace.submit(Operation { key, action: Action::Delete })).collect();
+                step.map(|key| node.plane().submit(Operation { key, action: Action::Delete })).collect();
             // No deletion may follow the reply, even after a failure.
             let mut outcomes = Vec::with_capacity(tickets.len());
             for ticket in tickets {

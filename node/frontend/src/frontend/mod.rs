@@ -1,5 +1,5 @@
-//! The front ends: the servers for Redis, memcached and HTTP clients. They depend only on
-//! [`keyspace::Keyspace`], which the data plane implements; partitions, replicas and peers stay behind it.
+//! The front ends: the servers for Redis, memcached and HTTP clients. They reach keys through the
+//! [data plane](crate::data::Plane), and all that lies above them through [`node::Node`].
 //!
 //! `server` accepts clients, `threads` runs their connections, `connection` is one of them, `pipeline` holds
 //! its pending replies, for every protocol; `resp` and `memcached` implement `protocol::ClientProtocol`.
@@ -26,10 +26,10 @@ mod depth;
 mod error_codes;
 pub mod flush;
 pub mod http;
-pub mod keyspace;
 pub mod limits;
 pub mod memcached;
 mod monitor;
+pub mod node;
 mod order;
 mod pipeline;
 mod protocol;

@@ -86,8 +86,10 @@ impl ScriptLines {
         self.lines.push(line);
     }
 
-    pub(super) fn record(mut self, monitors: Option<&Monitors>) {
-        let Some(monitors) = monitors.filter(|_| !self.lines.is_empty()) else { return };
+    pub(super) fn record(mut self, monitors: &Monitors) {
+        if self.lines.is_empty() {
+            return;
+        }
         if self.left_out > 0 {
             let rest = format!("... ({} more commands)", self.left_out);
             self.lines.push(line(0, SCRIPT, std::iter::once(rest.as_bytes())));

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 
 use super::clients::departure::Departure;
 use super::context::FrontEndContext;
-use super::keyspace::Keyspace;
+use super::node::Node;
 use super::pipeline::{Pending, PendingReply, Pipeline};
 
 /// Kind of place that an accepted connection occupies.
@@ -84,7 +84,7 @@ pub(super) trait ClientProtocol: Send + Sized + 'static {
     type Reply: PendingReply + Send;
 
     /// Creates the state that all connections of the protocol share.
-    fn state(keyspace: Arc<dyn Keyspace>, context: FrontEndContext) -> Self::State;
+    fn state(node: Arc<dyn Node>, context: FrontEndContext) -> Self::State;
 
     /// Returns the part of the state that all front ends share.
     fn context(state: &Self::State) -> &FrontEndContext;

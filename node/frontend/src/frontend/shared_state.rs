@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::bugs::FrontEndBug;
-use super::keyspace::Keyspace;
+use super::node::Node;
 use crate::kv::Failure;
 
 /// Time after which a request with [`Need::Attempt`] runs under the last known state.
@@ -41,19 +41,14 @@ pub(super) struct StateCheck {
 impl StateCheck {
     /// Returns whether the next request must call [`StateCheck::wait`] before it starts.
     #[inline]
-    pub(super) fn holds(
-        &mut self,
-        keyspace: &dyn Keyspace,
-        read_at: Instant,
-        need: impl FnOnce() -> Need,
-    ) -> bool {
+    pub(super) fn holds(&mut self, node: &dyn Node, read_at: Instant, need: impl FnOnce() -> Need) -> bool {
         if self.read_at != Some(read_at) {
             (self.read_at, self.met) = (Some(read_at), Need::Nothing);
         }
         if self.met == Need::Present {
             return false;
         }
-        if self.failed.is_none() && (keyspace.is_current() || FrontEndBug::ServesWithoutLease.is_planted()) {
+        if self.failed.is_none() && (node.is_current() || FrontEndBug::ServesWithoutLease.is_planted()) {
             self.met = Need::Present;
         }
         self.wanted = (self.met < Need::Present).then(need).filter(|need| *need > self.met);
@@ -69,12 +64,12 @@ impl StateCheck {
     ///
     /// # Errors
     /// The request must be refused.
-    pub(super) async fn wait(&mut self, keyspace: &dyn Keyspace) -> Result<(), Failure> {
+    pub(super) async fn wait(&mut self, node: &dyn Node) -> Result<(), Failure> {
         let Some(need) = self.wanted.take() else { return Ok(()) };
         if let Some((_, failure)) = self.failed.as_ref().filter(|(failed, _)| need >= *failed) {
             return Err(failure.clone());
         }
-        let current = keyspace.wait_current(need < Need::Present);
+        let current = node.wait_current(need < Need::Present);
         if need == Need::Attempt {
             drop(tokio::time::timeout(ATTEMPT_TIMEOUT, current).await);
         } else {

@@ -388,7 +388,7 @@ impl Stats {
     }
 
     /// Resets the counters (CONFIG RESETSTAT), except open connections and uptime. `expired` is the number of
-    /// expired keys that the keyspace has counted until now.
+    /// expired keys that the data plane has counted until now.
     pub fn reset(&self, expired: u64) {
         *self.counted.lock() = Tally::default();
         *self.by_code.lock() = ErrorCodes::default();

@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 use super::context::FrontEndContext;
 use super::limits::ClientLimits;
 use super::security::Security;
-use super::testing::{self, Memory};
+use super::testing::{self, TestNode};
 use super::tls::{Tls, TlsFiles};
 use super::{memcached, resp};
 use crate::config::ClientCertificates;
@@ -48,14 +48,20 @@ impl Served {
             .unwrap()
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let memory = Arc::new(Memory::of_values_to(limits.value_bytes_max));
+        let node = TestNode::of_values_to(limits.value_bytes_max);
         let security = Security { tls: Some(Tls::load(files).unwrap()), ..Security::open() };
         let context = FrontEndContext { security, ..testing::context(limits) };
         let (stop, stopping) = watch::channel(false);
         let (listener, redis) = testing::listen().await;
-        tokio::spawn(resp::serve(memory.clone(), context.clone(), listener, stopping.clone()));
+        tokio::spawn(resp::serve_after_start(
+            node.clone(),
+            context.clone(),
+            (listener, None),
+            Vec::new(),
+            stopping.clone(),
+        ));
         let (listener, memcached) = testing::listen().await;
-        tokio::spawn(memcached::serve(memory, context, listener, stopping));
+        tokio::spawn(memcached::serve(node, context, listener, stopping));
         Self { redis, memcached, connector: TlsConnector::from(Arc::new(config)), stop, _folder: folder }
     }
 

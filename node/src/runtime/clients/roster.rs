@@ -11,7 +11,7 @@ use caskade_engine::spaces::home_of;
 use crate::cluster::state::{ClusterState, Member, ProtocolVersion};
 use crate::databases::Numbering;
 use crate::documents::DocumentName;
-use crate::frontend::keyspace::masters::{Candidate, Candidates, Fitness};
+use crate::frontend::node::masters::{Candidate, Candidates, Fitness};
 use crate::runtime::Node;
 
 /// First version of the peer protocol whose nodes name a common master. Older ones name themselves.

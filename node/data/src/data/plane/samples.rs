@@ -1,5 +1,7 @@
-//! Planes for tests, on a simulated machine and file system.
+//! Planes for tests, on a simulated file system: one on a simulated machine, or a [`Pair`] on the real one.
 #![allow(clippy::unwrap_used, reason = "only tests call these")]
+
+mod pair;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,6 +13,7 @@ use caskade_engine::testing::FaultyFileSystem;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
+pub use self::pair::{Pair, Passage};
 use super::Plane;
 use crate::cluster::samples::{announcement, node};
 use crate::cluster::state::{Change, ClusterState};
@@ -119,22 +122,26 @@ pub(super) fn plane_of(
     file_system: &FaultyFileSystem,
     machine: &Arc<Stopping>,
 ) -> Arc<Plane> {
+    let plane = Plane::new(parts(number, peers, file_system, Host::simulated(machine.clone())));
+    plane.follow(Arc::new(founded()), 1);
+    plane.lease().extend(BEGIN_MS + 2000);
+    plane
+}
+
+fn parts(number: u8, peers: Arc<dyn Transport>, file_system: &FaultyFileSystem, host: Host) -> Parts {
     let mut options = Options::new("/store");
     (options.background, options.map_files) = (false, false);
     options.reserve_bytes = 0;
     let (engine, _) = Store::open_on(Arc::new(file_system.clone()), options).unwrap();
-    let plane = Plane::new(Parts {
+    Parts {
         node: node(number),
         engine,
         damage: None,
         peers: Peers::new(peers),
         proposals: Proposals { urgent: mpsc::channel(1024).0, patient: mpsc::channel(1024).0 },
         limits: limits(),
-        host: Host::simulated(machine.clone()),
-    });
-    plane.follow(Arc::new(founded()), 1);
-    plane.lease().extend(BEGIN_MS + 2000);
-    plane
+        host,
+    }
 }
 
 pub(super) fn founded() -> ClusterState {

@@ -20,9 +20,7 @@ pub use blocking::{Blocking, Delivery, Turn, Waiter};
 pub(crate) use commit::committer::Committer;
 pub use commit::counts::TransactionCounts;
 pub(crate) use driver::request_path;
-pub use driver::{
-    Abort, Body, Done, Driver, Output, Part, Presence, SharedWorkspace, Store, Work, Workspace,
-};
+pub use driver::{Abort, Body, Done, Driver, Output, Part, Presence, SharedWorkspace, Work, Workspace};
 pub(crate) use forward::router::Router;
 #[cfg(test)]
 pub(crate) use forward::{outbox::CALL_KEYS_MAX, reads::VALUE_BYTES_MAX, runs::RUN_BYTES_MAX};

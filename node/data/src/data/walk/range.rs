@@ -48,16 +48,8 @@ fn merge(pages: Vec<KeysInOrder>, limit: usize) -> KeysInOrder {
 }
 
 impl Walker {
-    /// Returns a page of live keys of a range in key order: `limit` keys, or all keys up to `next`.
-    ///
-    /// # Errors
-    /// A partition is not served, or a node has no ordered index.
-    pub async fn keys_in_order(&self, range: &KeyRange, limit: usize) -> Result<KeysInOrder, Failure> {
-        self.keys_in_order_of(Namespace::default(), range, limit).await
-    }
-
-    /// Returns a page as [`Walker::keys_in_order`] does, of any database. Range and page have the client's
-    /// names.
+    /// Returns a page of live keys of a range in key order: `limit` keys, or all keys up to `next`. Range and
+    /// page have the client's names.
     ///
     /// # Errors
     /// A partition is not served, or a node has no ordered index.

@@ -50,6 +50,17 @@ impl Walker {
         Ok([(0, DatabaseSize { keys, expiring: self.count_expiring().await?.min(keys) })].into())
     }
 
+    /// Returns the number of the keys of one stored database.
+    ///
+    /// # Errors
+    /// As [`Walker::count`].
+    pub async fn count_of(&self, stored: u16) -> Result<u64, Failure> {
+        match stored {
+            0 => self.count().await,
+            _ => Ok(self.count_databases().await?.get(&stored).map_or(0, |size| size.keys)),
+        }
+    }
+
     /// Returns the number of the keys of a stored database in [`Reach::OwnPartitions`].
     ///
     /// # Errors

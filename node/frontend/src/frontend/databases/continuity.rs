@@ -13,9 +13,8 @@ use caskade_engine::spaces::home_of;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::api::databases::{DATABASES_MAX, Databases};
-use crate::data::{ChangesQuery, Numberings};
+use crate::data::{ChangesQuery, Plane};
 use crate::databases::Numbering;
-use crate::frontend::keyspace::Keyspace;
 use crate::id::Partition;
 use crate::kv::Failure;
 use crate::mutation::{Mutation, planted};
@@ -38,9 +37,9 @@ pub(in crate::frontend) fn stored_version(seen: u64, offset: u64) -> u64 {
 pub(in crate::frontend) struct Mark(Option<u64>);
 
 impl Mark {
-    pub(in crate::frontend) fn of(keyspace: &dyn Keyspace, numbering: &Numbering, number: u16) -> Self {
+    pub(in crate::frontend) fn of(plane: &Plane, numbering: &Numbering, number: u16) -> Self {
         let changes = numbering.changes.get(&number).filter(|_| !planted(Mutation::CursorOutlivesSwitch));
-        let changes = changes.filter(|_| keyspace.numberings().is_some_and(Numberings::has_continuity));
+        let changes = changes.filter(|_| plane.numberings().has_continuity());
         Self(changes.map(|changes| changes & MARK_MASK))
     }
 
@@ -51,10 +50,10 @@ impl Mark {
 
     /// Returns the place after the last page, which began at `place`: 0 for the end. A walk does not hold the
     /// numbering, so a mover may have deleted its keys meanwhile. The client then has to ask again.
-    pub(in crate::frontend) fn after_end(self, keyspace: &dyn Keyspace, number: u16, place: u64) -> u64 {
-        let Some(now) = keyspace.numberings().map(|it| it.directory().present()) else { return 0 };
+    pub(in crate::frontend) fn after_end(self, plane: &Plane, number: u16, place: u64) -> u64 {
+        let now = plane.directory().present();
         let may_switch = now.is_held && now.paused() == Some(number);
-        if may_switch || Self::of(keyspace, &now, number) != self { place.max(MARK_MASK + 1) } else { 0 }
+        if may_switch || Self::of(plane, &now, number) != self { place.max(MARK_MASK + 1) } else { 0 }
     }
 
     /// Returns the cursor of a place.
@@ -74,20 +73,22 @@ fn partitions_of(databases: &Databases, number: u16) -> Range<Partition> {
 /// # Errors
 /// A primary does not answer, or the offsets are used up.
 pub(super) async fn raise_offsets(
-    keyspace: &dyn Keyspace,
+    plane: &Plane,
     held: &Numbering,
     after: &mut Databases,
     switched: Option<&[u64]>,
 ) -> Result<(), String> {
-    let Some(numberings) = keyspace.numberings().filter(|it| it.has_continuity()) else { return Ok(()) };
-    let floors = &numberings.term_floors();
+    if !plane.numberings().has_continuity() {
+        return Ok(());
+    }
+    let floors = &plane.numberings().term_floors();
     let newest = async |partitions: Range<Partition>| {
         let asked = futures::stream::iter(partitions).map(|partition| async move {
             let at = usize::from(partition);
             let query = ChangesQuery { partition, after: None, count: NonZeroU32::MIN, wait_ms: 0 };
             let version = match switched.and_then(|versions| versions.get(at)) {
                 Some(version) => *version,
-                None => keyspace.changes(query, false).await?.up_to,
+                None => plane.changes(query).await?.up_to,
             };
             Ok::<_, Failure>(version.max(floors.get(at).copied().unwrap_or(0)))
         });

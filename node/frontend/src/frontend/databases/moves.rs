@@ -15,9 +15,9 @@ use tokio::time::timeout;
 
 use super::{ChangeError, WAIT_MAX, keys_of, release, replace, unchanged};
 use crate::api::databases::{Databases, Move};
-use crate::data::{ChangesQuery, Numberings};
+use crate::data::{ChangesQuery, Plane};
 use crate::databases::Numbering;
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::node::Node;
 use crate::id::Partition;
 use crate::kv::Failure;
 use crate::kv::refusals::Refused;
@@ -99,7 +99,7 @@ impl Step {
     /// Takes the step in `after`, which equals the databases of `former`.
     pub(super) async fn apply(
         &mut self,
-        keyspace: &dyn Keyspace,
+        plane: &Plane,
         former: &Numbering,
         after: &mut Databases,
     ) -> Result<(), ChangeError> {
@@ -109,7 +109,7 @@ impl Step {
                 match before.moving() {
                     Some(moving) if (moving.database, moving.spare) == (database, spare) => {}
                     Some(other) => return Err(in_progress(other)),
-                    None => check_spare(keyspace, before, database, spare).await?,
+                    None => check_spare(plane, before, database, spare).await?,
                 }
                 after.begin_move(database, spare);
             }
@@ -124,18 +124,18 @@ impl Step {
                 }
                 // The copy replaces durable keys. Under the hold, the next check finds it unchanged.
                 if !former.is_held {
-                    sync_copies(keyspace).await?;
+                    sync_copies(plane).await?;
                 }
                 let copies = [moving.database, moving.spare].map(|number| before.stored(number));
-                check_unchanged(keyspace, copies, versions).await?;
-                after.switch_move(keyspace.cluster_ms());
+                check_unchanged(plane, copies, versions).await?;
+                after.switch_move(plane.cluster_ms());
             }
             Self::End { pass } => {
                 let spare = with_pass(before, pass)?.spare;
-                if keys_of(keyspace, before.stored(spare)).await? > 0 {
+                if keys_of(plane, before.stored(spare)).await? > 0 {
                     return Err(unchanged(&format!("database {spare} still has keys")).into());
                 }
-                after.end_move(keyspace.cluster_ms());
+                after.end_move(plane.cluster_ms());
             }
         }
         Ok(())
@@ -143,11 +143,10 @@ impl Step {
 }
 
 /// Makes all acknowledged writes durable, whatever the setting `sync` is.
-async fn sync_copies(keyspace: &dyn Keyspace) -> Result<(), Failure> {
-    let Some(front_ends) = keyspace.front_ends() else { return Ok(()) };
+async fn sync_copies(plane: &Plane) -> Result<(), Failure> {
     // A round also fails if this node has yet to follow the newest state.
     for _ in 0..SYNC_ROUNDS_MAX {
-        if front_ends.make_durable().await.is_none_or(|found| found.is_complete) {
+        if plane.front_ends().make_durable().await.is_none_or(|found| found.is_complete) {
             return Ok(());
         }
     }
@@ -156,19 +155,19 @@ async fn sync_copies(keyspace: &dyn Keyspace) -> Result<(), Failure> {
 
 /// Checks that a move may begin with this spare database.
 async fn check_spare(
-    keyspace: &dyn Keyspace,
+    plane: &Plane,
     databases: &Databases,
     database: u16,
     spare: u16,
 ) -> Result<(), ChangeError> {
-    keyspace.numberings().map_or(Ok(()), Numberings::check_moves).map_err(ChangeError::Unfit)?;
+    plane.numberings().check_moves().map_err(ChangeError::Unfit)?;
     let why = if spare == database {
         "it is the one that moves"
     } else if spare == 0 {
         "every connection begins there"
     } else if databases.is_together(spare) {
         "it is kept together"
-    } else if keys_of(keyspace, databases.stored(spare)).await? > 0 {
+    } else if keys_of(plane, databases.stored(spare)).await? > 0 {
         "it has keys"
     } else {
         return Ok(());
@@ -180,18 +179,14 @@ async fn check_spare(
 
 /// Checks that no key of these stored databases has changed after the versions. Raises the versions to the
 /// present ones, so that the next check has less to read.
-async fn check_unchanged(
-    keyspace: &dyn Keyspace,
-    copies: [Database; 2],
-    versions: &mut [u64],
-) -> Result<(), Failure> {
+async fn check_unchanged(plane: &Plane, copies: [Database; 2], versions: &mut [u64]) -> Result<(), Failure> {
     if planted(Mutation::SwitchPastWrite) {
         return Ok(());
     }
     let mut checks = Vec::new();
     for (first, group) in all_partitions().step_by(CHECKED_IN_TURN).zip(versions.chunks_mut(CHECKED_IN_TURN))
     {
-        checks.push(check_group(keyspace, copies, first, group));
+        checks.push(check_group(plane, copies, first, group));
     }
     let checked = timeout(CHECK_MAX, try_join_all(checks)).await;
     checked.map_err(|_| unchanged("the nodes were too slow"))?.map(drop)
@@ -199,7 +194,7 @@ async fn check_unchanged(
 
 /// Does that for consecutive partitions.
 async fn check_group(
-    keyspace: &dyn Keyspace,
+    plane: &Plane,
     copies: [Database; 2],
     first: Partition,
     versions: &mut [u64],
@@ -207,7 +202,7 @@ async fn check_group(
     for (partition, version) in (first..).zip(versions) {
         loop {
             let query = ChangesQuery { partition, after: Some(*version), count: NonZeroU32::MAX, wait_ms: 0 };
-            let page = keyspace.changes(query, false).await.map_err(|why| unchanged(&why.to_string()))?;
+            let page = plane.changes(query).await.map_err(|why| unchanged(&why.to_string()))?;
             // The primary no longer knows all deletions, or the cluster has lost writes.
             let has_gap = page.horizon > *version || page.up_to < *version;
             let is_of_copy = |key: &[u8]| copies.map(Space::Keys).contains(&space_of(key));
@@ -228,8 +223,8 @@ async fn check_group(
 ///
 /// # Errors
 /// The move has another pass, or a node is late. No pause lasts because of this call.
-pub(in crate::frontend) async fn pause(keyspace: &dyn Keyspace, pass: u16) -> Result<(), ChangeError> {
-    let numberings = keyspace.numberings().ok_or(Bar::Ended)?;
+pub(in crate::frontend) async fn pause(node: &dyn Node, pass: u16) -> Result<(), ChangeError> {
+    let numberings = node.plane().numberings();
     let free = timeout(WAIT_MAX, numberings.directory().wait_for(|numbering| !numbering.is_held)).await;
     let free = free.map_err(|_| unchanged("other changes of the databases take long"))?;
     if with_pass(&free.databases, pass)?.is_switched {
@@ -241,10 +236,10 @@ pub(in crate::frontend) async fn pause(keyspace: &dyn Keyspace, pass: u16) -> Re
         return Ok(());
     }
     let wanted = Numbering { is_paused: true, ..Numbering::clone(&free) };
-    let paused = replace(keyspace, &free, wanted).await.map_err(|why| unchanged(&why))?;
+    let paused = replace(node, &free, wanted).await.map_err(|why| unchanged(&why))?;
     let paused = paused.ok_or_else(|| unchanged("another change came first"))?;
     if let Err(failure) = numberings.settle_all(paused.since).await {
-        release(keyspace, &paused).await;
+        release(node, &paused).await;
         return Err(failure.into());
     }
     Ok(())

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 
 use crate::api::{MemberStatus, RingView, Status};
-use crate::frontend::keyspace::{AdminRequest, Keyspace};
+use crate::frontend::node::{AdminRequest, Node};
 
 /// The progress of this node's copies since its start.
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(super) struct CatchUp {
 
 impl CatchUp {
     /// Returns whether the node, which serves by `status`, is unready because of its copies.
-    pub(super) async fn is_running(&self, status: &Status, keyspace: &dyn Keyspace) -> bool {
+    pub(super) async fn is_running(&self, status: &Status, node: &dyn Node) -> bool {
         let Some(own) = status.members.iter().find(|member| member.id == status.node_id) else {
             return false;
         };
@@ -36,7 +36,7 @@ impl CatchUp {
             return true;
         }
         // Read after the status, so that the ring includes the entry that registered this node.
-        let ring = keyspace.admin(AdminRequest::Ring, None).await;
+        let ring = node.admin(AdminRequest::Ring, None).await;
         let Some(ring) = ring.ok().and_then(|ring| serde_json::from_slice(ring.as_bytes()).ok()) else {
             return true;
         };

@@ -11,7 +11,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::table::{METRICS, Metric, PROCESS, Read, Readings};
 use crate::frontend::context::FrontEndContext;
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::node::Node;
 
 /// Media type of OpenMetrics.
 pub(super) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -19,8 +19,8 @@ pub(super) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.
 pub(super) const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Returns all metrics, as OpenMetrics or in the text format.
-pub(super) fn render(keyspace: &dyn Keyspace, context: &FrontEndContext, openmetrics: bool) -> String {
-    let readings = std::sync::Arc::new(Readings::read(keyspace, context));
+pub(super) fn render(node: &dyn Node, context: &FrontEndContext, openmetrics: bool) -> String {
+    let readings = std::sync::Arc::new(Readings::read(node, context));
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Rows { rows: PROCESS, readings: readings.clone() }));
     registry

@@ -30,7 +30,7 @@ use tokio::task::JoinSet;
 use self::pages::{Pages, answer_while_starting, answer_without_certificate, is_probe};
 use super::connection::stopped;
 use super::context::FrontEndContext;
-use super::keyspace::Keyspace;
+use super::node::Node;
 use super::security::{Security, Stream};
 use super::starting::Start;
 use crate::config::Hidden;
@@ -49,14 +49,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves HTTP clients on `listener` until `stopping` is `true`; requests with `token` may read every page.
 pub async fn serve(
-    keyspace: Arc<dyn Keyspace>,
+    node: Arc<dyn Node>,
     context: FrontEndContext,
     token: Hidden,
     listener: TcpListener,
     stopping: watch::Receiver<bool>,
 ) {
     let security = context.security.clone();
-    let site = Site { security, phase: Phase::Serving(Box::new(Pages::new(keyspace, context, token))) };
+    let site = Site { security, phase: Phase::Serving(Box::new(Pages::new(node, context, token))) };
     drop(accept(Arc::new(site), listener, stopping).await);
 }
 

@@ -15,7 +15,7 @@ use crate::api::databases::DATABASES_MAX;
 use crate::api::{Nodes, Status};
 use crate::config::Hidden;
 use crate::frontend::context::FrontEndContext;
-use crate::frontend::keyspace::{AdminRequest, Keyspace};
+use crate::frontend::node::{AdminRequest, Node};
 use crate::frontend::starting::Wait;
 
 /// Events that `/v1/events` returns.
@@ -35,15 +35,15 @@ Caskade node. Pages:
 
 /// The pages of one node.
 pub(super) struct Pages {
-    keyspace: Arc<dyn Keyspace>,
+    node: Arc<dyn Node>,
     context: FrontEndContext,
     token: Hidden,
     catch_up: CatchUp,
 }
 
 impl Pages {
-    pub(super) fn new(keyspace: Arc<dyn Keyspace>, context: FrontEndContext, token: Hidden) -> Self {
-        Self { keyspace, context, token, catch_up: CatchUp::default() }
+    pub(super) fn new(node: Arc<dyn Node>, context: FrontEndContext, token: Hidden) -> Self {
+        Self { node, context, token, catch_up: CatchUp::default() }
     }
 
     /// Returns the reason why the node should receive no requests; `None` if it is ready.
@@ -51,16 +51,16 @@ impl Pages {
         if let Some(reason) = health::not_ready(status) {
             return Some(reason);
         }
-        let catches_up = self.catch_up.is_running(status, self.keyspace.as_ref()).await;
+        let catches_up = self.catch_up.is_running(status, self.node.as_ref()).await;
         catches_up.then_some("its copies are catching up; stop no other node yet")
     }
 
     /// Answers whether this node is the primary of a database. If that is spread, any ready node is as good.
     async fn primary(&self, database: u16) -> Answer {
-        let has_lease = self.keyspace.leased_epoch().is_some();
-        let candidates = self.keyspace.roster()(None);
+        let has_lease = self.node.leased_epoch().is_some();
+        let candidates = self.node.roster()(None);
         match candidates.primaries.get(&database) {
-            None => health::ready(self.not_ready(&self.keyspace.status()).await),
+            None => health::ready(self.not_ready(&self.node.status()).await),
             Some(primary) => health::primary(has_lease && primary.is_some() && *primary == candidates.own),
         }
     }
@@ -71,14 +71,14 @@ impl Pages {
             return answer;
         }
         if request.uri().path() == "/readyz" {
-            return health::ready(self.not_ready(&self.keyspace.status()).await);
+            return health::ready(self.not_ready(&self.node.status()).await);
         }
         if let Some(database) = database_of_check(request.uri().path()) {
             return self.primary(database).await;
         }
         let permitted = permission::check(self.token.reveal(), peer.ip(), request.headers());
         if request.uri().path() == "/healthz" {
-            let (status, nodes) = (self.keyspace.status(), self.keyspace.nodes());
+            let (status, nodes) = (self.node.status(), self.node.nodes());
             let (not_ready, json) = (self.not_ready(&status).await, accepts(request, JSON));
             return health::describe(&status, &nodes, not_ready, permitted.is_ok(), json);
         }
@@ -89,11 +89,7 @@ impl Pages {
             "/metrics" => {
                 let openmetrics = accepts(request, "application/openmetrics-text");
                 let form = if openmetrics { OPENMETRICS } else { TEXT };
-                return of_type(
-                    StatusCode::OK,
-                    form,
-                    render(self.keyspace.as_ref(), &self.context, openmetrics),
-                );
+                return of_type(StatusCode::OK, form, render(self.node.as_ref(), &self.context, openmetrics));
             }
             "/v1/status" => AdminRequest::Status,
             "/v1/nodes" => AdminRequest::Nodes,
@@ -109,7 +105,7 @@ impl Pages {
         if self.token.reveal().is_empty() && !permission::needs_no_login(access, &command, b"status") {
             return unauthorized(Denied::Login);
         }
-        match self.keyspace.admin(asked, None).await {
+        match self.node.admin(asked, None).await {
             Ok(body) => of_type(StatusCode::OK, JSON, body),
             Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, &format!("{reason}\n")),
         }

@@ -12,7 +12,7 @@ use crate::api::capacity::DatabaseLimit;
 use crate::api::{HealStats, PeerStats};
 use crate::documents::DocumentName;
 use crate::frontend::context::FrontEndContext;
-use crate::frontend::keyspace::{Keyspace, NodeStats};
+use crate::frontend::node::{Node, NodeStats};
 use crate::frontend::stats::{Calls, Snapshot};
 use crate::machine::ProcessStats;
 
@@ -69,25 +69,25 @@ pub(super) struct Readings {
 
 impl Readings {
     /// Reads all figures. Takes no lock of the data plane.
-    pub(super) fn read(keyspace: &dyn Keyspace, context: &FrontEndContext) -> Self {
+    pub(super) fn read(node: &dyn Node, context: &FrontEndContext) -> Self {
         let FrontEndContext { stats, limits, security, .. } = context;
         Self {
             clients: stats.snapshot(),
             calls: stats.calls(),
             durations: stats.durations(),
-            replication_times: keyspace.replication_times(),
+            replication_times: node.plane().replication_times(),
             denials: security.access.denials(),
             clients_max: limits.connections_max.load(std::sync::atomic::Ordering::Relaxed),
             buffer_bytes: limits.buffer_bytes(),
             certificate_end_s: security.tls.as_ref().map_or(0, |tls| tls.end_s()),
-            last_backup_ms: keyspace.document(DocumentName::LastBackup).number(),
-            node: keyspace.node_stats(),
-            cluster_id: keyspace.cluster_id(),
-            peers: keyspace.peers(),
-            healing: keyspace.healing(),
-            backlogs: keyspace.backlogs(),
-            expired_keys: keyspace.expired_keys(),
-            databases: crate::frontend::capacity::limits(keyspace),
+            last_backup_ms: node.document(DocumentName::LastBackup).number(),
+            node: node.node_stats(),
+            cluster_id: node.cluster_id(),
+            peers: node.peers(),
+            healing: node.plane().healer().stats(),
+            backlogs: node.plane().job_readings(),
+            expired_keys: node.plane().expired_keys(),
+            databases: node.plane().capacity().limits(),
             process: crate::machine::process_stats(),
         }
     }

@@ -1,7 +1,6 @@
 //! The HTTP port against whole connections.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -11,7 +10,7 @@ use tokio::sync::watch;
 use super::serve;
 use crate::config::Hidden;
 use crate::frontend::limits::ClientLimits;
-use crate::frontend::testing::{Memory, context, listen};
+use crate::frontend::testing::{TestNode, context, listen};
 
 /// A served port; dropping it stops the server.
 struct Served {
@@ -22,9 +21,9 @@ struct Served {
 async fn served(token: &str) -> Served {
     let (listener, addr) = listen().await;
     let (stop, stopping) = watch::channel(false);
-    let keyspace = Arc::new(Memory::of_values_to(1024));
+    let node = TestNode::of_values_to(1024);
     let (context, token) = (context(ClientLimits::default()), Hidden::from(token.to_owned()));
-    tokio::spawn(serve(keyspace, context, token, listener, stopping));
+    tokio::spawn(serve(node, context, token, listener, stopping));
     Served { addr, _stop: stop }
 }
 

@@ -6,11 +6,10 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-use crate::data::Listing;
+use crate::data::{Listing, Plane};
 use crate::databases::{Numbering, name_of};
 use crate::exchange::Ticket;
 use crate::frontend::databases::continuity::Mark;
-use crate::frontend::keyspace::Keyspace;
 use crate::kv::{Action, Failure, Meta, Operation, Outcome, is_head};
 
 /// Keys of one page.
@@ -21,14 +20,14 @@ const PAGE_KEYS: usize = 500;
 /// # Errors
 /// A part of the keys cannot be read now.
 pub(super) async fn page(
-    keyspace: &dyn Keyspace,
+    plane: &Plane,
     numbering: &Numbering,
     cursor: u64,
 ) -> Result<(Vec<u8>, Option<u64>), Failure> {
-    let mark = Mark::of(keyspace, numbering, 0);
+    let mark = Mark::of(plane, numbering, 0);
     let listing = Listing { namespace: numbering.namespace(0), type_flags: Some(0) };
-    let page = keyspace.scan_of(listing, mark.place(cursor), PAGE_KEYS).await?;
-    let inspect = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: Action::Inspect });
+    let page = plane.walker().scan_of(listing, mark.place(cursor), PAGE_KEYS).await?;
+    let inspect = |key: &Bytes| plane.submit(Operation { key: key.clone(), action: Action::Inspect });
     let tickets: Vec<Ticket> = page.keys.iter().map(inspect).collect();
     let mut lines = String::new();
     for (key, ticket) in page.keys.iter().zip(tickets) {
@@ -37,11 +36,11 @@ pub(super) async fn page(
             && !is_head(meta.user_flags)
         {
             let version = meta.version + numbering.databases.version_offset(0);
-            let expiry_ms = keyspace.correction().to_unix_ms(meta.expiry_ms);
+            let expiry_ms = plane.correction().to_unix_ms(meta.expiry_ms);
             add_line(&mut lines, name_of(key), &Meta { version, expiry_ms, ..meta });
         }
     }
-    let next = if page.next == 0 { mark.after_end(keyspace, 0, mark.place(cursor)) } else { page.next };
+    let next = if page.next == 0 { mark.after_end(plane, 0, mark.place(cursor)) } else { page.next };
     Ok((lines.into_bytes(), Some(mark.cursor(next)).filter(|next| *next != 0)))
 }
 

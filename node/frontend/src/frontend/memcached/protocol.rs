@@ -16,13 +16,12 @@ use super::reply::{Echo, Shape, Writer, failure_text};
 use super::request::{Fetch, Foreign, Request};
 use super::state::{ServerState, flush};
 use super::{listing, stats};
-use crate::data::Monitors;
 use crate::databases::DirectoryUser;
 use crate::exchange::Ticket;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::databases::Selected;
 use crate::frontend::databases::continuity::stored_version;
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::node::Node;
 use crate::frontend::order::{KeyHash, following, of_only_step};
 use crate::frontend::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt};
@@ -36,17 +35,16 @@ const SHORT_KEY_BYTES: usize = 8;
 
 type Pipeline = crate::frontend::pipeline::Pipeline<Waiting>;
 
-/// Serves memcached clients of `keyspace` on `listener`, with the limits and the security of `context`, until
+/// Serves memcached clients of `node` on `listener`, with the limits and the security of `context`, until
 /// `stopping` is `true` or its sender is dropped; then waits for the connections to end, and cancels a
 /// pending flush_all.
 pub async fn serve(
-    keyspace: Arc<dyn Keyspace>,
+    node: Arc<dyn Node>,
     context: FrontEndContext,
     listener: TcpListener,
     stopping: watch::Receiver<bool>,
 ) {
-    server::run::<Memcached>(Arc::new(Memcached::state(keyspace, context)), listener, Vec::new(), stopping)
-        .await;
+    server::run::<Memcached>(Arc::new(Memcached::state(node, context)), listener, Vec::new(), stopping).await;
 }
 
 /// The memcached state of a connection.
@@ -113,8 +111,8 @@ impl ClientProtocol for Memcached {
     type State = ServerState;
     type Reply = Waiting;
 
-    fn state(keyspace: Arc<dyn Keyspace>, context: FrontEndContext) -> ServerState {
-        ServerState::new(keyspace, context)
+    fn state(node: Arc<dyn Node>, context: FrontEndContext) -> ServerState {
+        ServerState::new(node, context)
     }
 
     fn context(state: &ServerState) -> &FrontEndContext {
@@ -163,9 +161,9 @@ impl ClientProtocol for Memcached {
     fn parse(&mut self, input: &mut BytesMut, _pipeline: &mut Pipeline) -> bool {
         if self.fetch.is_none() && self.next.is_none() {
             self.parser.trust(self.gate.is_admitted());
-            self.parser.keeps_text = self.server.monitors.as_deref().is_some_and(Monitors::is_recording);
-            let keyspace = &self.server.keyspace;
-            self.next = self.parser.next(input, keyspace.correction().to_unix_ms(keyspace.cluster_ms()));
+            self.parser.keeps_text = self.server.plane.monitors().is_recording();
+            let plane = &self.server.plane;
+            self.next = self.parser.next(input, plane.correction().to_unix_ms(plane.cluster_ms()));
             self.is_unchecked = self.next.is_some();
             self.unreserved = self.next_weight();
         }
@@ -238,7 +236,8 @@ impl ClientProtocol for Memcached {
                     self.server.flush_later(delay_s);
                     Ok(0)
                 } else {
-                    flush(self.server.keyspace.as_ref(), &self.server.directory).await
+                    // Boxed, or every connection would hold the memory of a walk.
+                    Box::pin(flush(self.server.node.as_ref())).await
                 };
                 let line = match done {
                     Ok(_) => "OK".to_owned(),
@@ -262,10 +261,12 @@ impl ClientProtocol for Memcached {
             }
             Some(Request::Stats(name)) => {
                 self.server.front_end.stats.add(&mut pipeline.tally);
-                pipeline.output.extend(stats::text(&self.server, &name).await);
+                pipeline.output.extend(Box::pin(stats::text(&self.server, &name)).await);
             }
             Some(Request::List(cursor)) => {
-                match listing::page(&*self.server.keyspace, &self.server.directory.present(), cursor).await {
+                match Box::pin(listing::page(&self.server.plane, &self.server.directory.present(), cursor))
+                    .await
+                {
                     Ok((lines, next)) => {
                         pipeline.output.extend(lines);
                         // The next page follows when this one is written.
@@ -329,11 +330,10 @@ impl ClientProtocol for Memcached {
 impl Memcached {
     /// Passes the next request through the gate. Returns `false` if it must wait for the present users.
     fn check_next(&mut self, pipeline: &Pipeline) -> bool {
-        let keyspace = self.server.keyspace.as_ref();
-        let need = || {
-            self.next.as_ref().map(|next| self.gate.need(next, keyspace.reads_stale())).unwrap_or_default()
-        };
-        if self.state_check.holds(keyspace, pipeline.read_at, need) {
+        let (plane, node) = (&self.server.plane, self.server.node.as_ref());
+        let need =
+            || self.next.as_ref().map(|next| self.gate.need(next, plane.reads_stale())).unwrap_or_default();
+        if self.state_check.holds(node, pipeline.read_at, need) {
             return false;
         }
         (self.next, self.is_unchecked) = (self.next.take().map(|request| self.gate.pass(request)), false);
@@ -346,7 +346,7 @@ impl Memcached {
     /// Waits for the present users, or lets the next request fail.
     async fn wait_for_state(&mut self) {
         self.user.leave();
-        let Err(failure) = self.state_check.wait(self.server.keyspace.as_ref()).await else { return };
+        let Err(failure) = self.state_check.wait(self.server.node.as_ref()).await else { return };
         (self.is_unchecked, self.parser.text) = (false, None);
         match self.next {
             // The reply of an operation depends on its form.
@@ -391,13 +391,13 @@ impl Memcached {
         };
         match self.unready.take().or_else(|| checked.err().map(|error| Failure::Refused(error.to_string()))) {
             Some(failure) => Ticket::Ready(Err(failure)),
-            None => self.server.keyspace.submit(if follows { following(operation) } else { operation }),
+            None => self.server.plane.submit(if follows { following(operation) } else { operation }),
         }
     }
 
     /// Shows the next request, which has this text, unless it is rejected or has a password.
     fn show_to_monitors(&self, line: &[u8], value: Option<&[u8]>) {
-        let (Some(monitors), Some(request)) = (&self.server.monitors, &self.next) else { return };
+        let Some(request) = &self.next else { return };
         if matches!(
             request,
             Request::LogIn { .. } | Request::Refuse(_) | Request::Close(_) | Request::Foreign(_)
@@ -406,7 +406,7 @@ impl Memcached {
         }
         let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
         let args = std::iter::once(Self::NAME.as_bytes()).chain(words).chain(value);
-        monitor::record(monitors, monitor::line(0, self.gate.peer(), args));
+        monitor::record(self.server.plane.monitors(), monitor::line(0, self.gate.peer(), args));
     }
 
     /// Starts the read of the retrieval's next key.
@@ -500,7 +500,7 @@ impl Memcached {
     }
 
     fn writer<'a>(&self, pipeline: &'a mut Pipeline) -> Writer<'a> {
-        let now_ms = self.server.keyspace.cluster_ms();
+        let now_ms = self.server.plane.cluster_ms();
         Writer { out: &mut pipeline.output, tally: &mut pipeline.tally, now_ms }
     }
 }

@@ -7,28 +7,28 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use crate::data::Monitors;
+use crate::data::Plane;
 use crate::databases::{Directory, Namespace};
 use crate::frontend::context::FrontEndContext;
-use crate::frontend::databases::{Selected, directory_of};
+use crate::frontend::databases::Selected;
 use crate::frontend::flush::flush_database;
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::node::Node;
 use crate::kv::Failure;
 
 /// State that all memcached connections share.
 pub(super) struct ServerState {
-    pub(super) keyspace: Arc<dyn Keyspace>,
+    pub(super) plane: Arc<Plane>,
+    pub(super) node: Arc<dyn Node>,
     pub(super) front_end: FrontEndContext,
-    pub(super) monitors: Option<Arc<Monitors>>,
     pub(super) directory: Arc<Directory>,
     /// The delayed flush_all, if one is pending. As in memcached, a later one replaces it.
     flush: Mutex<Option<AbortHandle>>,
 }
 
 impl ServerState {
-    pub(super) fn new(keyspace: Arc<dyn Keyspace>, front_end: FrontEndContext) -> Self {
-        let (monitors, directory) = (keyspace.monitors().cloned(), directory_of(keyspace.as_ref()));
-        Self { monitors, directory, keyspace, front_end, flush: Mutex::default() }
+    pub(super) fn new(node: Arc<dyn Node>, front_end: FrontEndContext) -> Self {
+        let plane = Arc::clone(node.plane());
+        Self { directory: Arc::clone(plane.directory()), plane, node, front_end, flush: Mutex::default() }
     }
 
     /// Returns the stored keys of database 0, which is the only one of these clients.
@@ -39,10 +39,10 @@ impl ServerState {
     /// Schedules the removal of all keys in `delay_s` seconds, in place of a pending one. It is lost if the
     /// node stops before that.
     pub(super) fn flush_later(&self, delay_s: u64) {
-        let (keyspace, directory) = (Arc::clone(&self.keyspace), Arc::clone(&self.directory));
+        let node = Arc::clone(&self.node);
         let task = tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(delay_s)).await;
-            match flush(keyspace.as_ref(), &directory).await {
+            match flush(node.as_ref()).await {
                 Ok(keys) => tracing::info!(keys, "a delayed flush_all removed all keys"),
                 Err(failure) => {
                     tracing::warn!(
@@ -67,10 +67,10 @@ impl ServerState {
 ///
 /// # Errors
 /// Only a part of the keys is removed.
-pub(super) async fn flush(keyspace: &dyn Keyspace, directory: &Arc<Directory>) -> Result<u64, Failure> {
-    let (mut database, mut user) = Selected::new(directory);
+pub(super) async fn flush(node: &dyn Node) -> Result<u64, Failure> {
+    let (mut database, mut user) = Selected::new(node.plane().directory());
     while !database.enter(&user) {
         database.renew(&mut user).await?;
     }
-    flush_database(keyspace, database.namespace().stored, &HashSet::new()).await
+    flush_database(node, database.namespace().stored, &HashSet::new()).await
 }

@@ -28,7 +28,7 @@ pub(super) async fn text(server: &ServerState, name: &[u8]) -> Vec<u8> {
         // There are no slabs, and nothing is counted by size.
         b"slabs" => {}
         b"sizes" => lines.add("sizes_status", "disabled"),
-        _ => match server.keyspace.count_of(server.namespace()).await {
+        _ => match server.plane.walker().count_of(server.namespace().stored).await {
             Ok(count) if name == b"items" => lines.add("items:1:number", count),
             Ok(count) => general(server, count, &mut lines),
             Err(failure) => return (failure_text(&failure, false) + "\r\n").into_bytes(),
@@ -40,7 +40,7 @@ pub(super) async fn text(server: &ServerState, name: &[u8]) -> Vec<u8> {
 
 fn general(server: &ServerState, count: u64, lines: &mut Lines) {
     let now = server.front_end.stats.snapshot();
-    let (store, _) = server.keyspace.store();
+    let store = server.plane.store_stats();
     lines.add("pid", std::process::id());
     lines.add("uptime", now.uptime_s);
     lines.add("time", crate::clock::wall_ms() / 1000);
@@ -69,7 +69,7 @@ fn general(server: &ServerState, count: u64, lines: &mut Lines) {
     lines.add("cas_badval", counted("cas_badval"));
     lines.add("bytes_read", now.tally.bytes_in);
     lines.add("bytes_written", now.tally.bytes_out);
-    let limit = limit_of(server.keyspace.as_ref(), 0);
+    let limit = limit_of(&server.plane, 0);
     lines.add("limit_maxbytes", limit.limit_bytes);
     lines.add("accepting_conns", 1);
     // `curr_items` counts the keys of the whole cluster. Without a limit, `bytes` are this node's copies.
@@ -79,14 +79,14 @@ fn general(server: &ServerState, count: u64, lines: &mut Lines) {
 }
 
 fn settings(server: &ServerState, lines: &mut Lines) {
-    let limit = limit_of(server.keyspace.as_ref(), 0);
+    let limit = limit_of(&server.plane, 0);
     lines.add("maxbytes", limit.limit_bytes);
     lines.add("maxconns", server.front_end.limits.connections_max.load(Ordering::Relaxed));
     lines.add("evictions", if limit.policy.evicts() { "on" } else { "off" });
     lines.add("cas_enabled", "yes");
     lines.add("flush_enabled", "yes");
     lines.add("item_size_max", server.front_end.limits.value_bytes_max);
-    for (name, value) in server.keyspace.settings() {
+    for (name, value) in server.node.settings() {
         // The prefix keeps the node's settings apart from memcached's.
         lines.add(&format!("caskade_{name}"), value.replace(['\r', '\n'], " "));
     }

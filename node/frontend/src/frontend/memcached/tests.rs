@@ -15,7 +15,10 @@ use super::state::ServerState;
 use crate::frontend::connection::Connection;
 use crate::frontend::limits::ClientLimits;
 use crate::frontend::protocol::{Accepted, Place};
-use crate::frontend::testing::{self, Memory, ask};
+use crate::frontend::testing::{self, TestNode, ask};
+
+/// The version of a partition's first write: term 1, sequence 1.
+const FIRST: u64 = (1 << 40) + 1;
 
 fn limits() -> ClientLimits {
     ClientLimits {
@@ -31,8 +34,8 @@ fn limits() -> ClientLimits {
 async fn serve(limits: ClientLimits) -> (TcpStream, SocketAddr, watch::Sender<bool>) {
     let (listener, addr) = testing::listen().await;
     let (stop, stopping) = watch::channel(false);
-    let memory = Arc::new(Memory::of_values_to(limits.value_bytes_max));
-    tokio::spawn(super::serve(memory, testing::context(limits), listener, stopping));
+    let node = TestNode::of_values_to(limits.value_bytes_max);
+    tokio::spawn(super::serve(node, testing::context(limits), listener, stopping));
     (TcpStream::connect(addr).await.unwrap(), addr, stop)
 }
 
@@ -41,9 +44,12 @@ async fn commands_answer_as_in_memcached() {
     let (mut stream, _, _stop) = serve(limits()).await;
     let cases = [
         ("set a 7 0 3\r\nfoo\r\n", "STORED\r\n"),
-        ("gets a none a\r\n", "VALUE a 7 3 1\r\nfoo\r\nVALUE a 7 3 1\r\nfoo\r\nEND\r\n"),
-        ("cas a 1 0 1 1\r\n5\r\n", "STORED\r\n"),
-        ("cas a 1 0 1 1\r\n6\r\n", "EXISTS\r\n"),
+        (
+            "gets a none a\r\n",
+            &format!("VALUE a 7 3 {FIRST}\r\nfoo\r\nVALUE a 7 3 {FIRST}\r\nfoo\r\nEND\r\n"),
+        ),
+        (&format!("cas a 1 0 1 {FIRST}\r\n5\r\n"), "STORED\r\n"),
+        (&format!("cas a 1 0 1 {FIRST}\r\n6\r\n"), "EXISTS\r\n"),
         ("cas none 1 0 1 1\r\n6\r\n", "NOT_FOUND\r\n"),
         ("add a 0 0 1\r\nx\r\n", "NOT_STORED\r\n"),
         ("incr a 5\r\n", "10\r\n"),
@@ -179,7 +185,7 @@ async fn requests_after_the_user_was_deleted_are_not_executed() {
     let access = Arc::clone(&context.security.access);
     access.set_user(b"default", [&b"resetpass"[..]]).unwrap();
     access.set_user(b"cache", [&b"on"[..], b">pw", b"~*", b"+@all"]).unwrap();
-    let state = Arc::new(ServerState::new(Arc::new(Memory::of_values_to(1000)), context));
+    let state = Arc::new(ServerState::new(TestNode::of_values_to(1000), context));
     let accepted = Accepted { peer: ([127, 0, 0, 1], 1).into(), local: None, place: Place::Client };
     let (mut client, stream) = tokio::io::duplex(1000);
     let (_stop, stopping) = watch::channel(false);
@@ -201,7 +207,8 @@ async fn requests_after_the_user_was_deleted_are_not_executed() {
 #[tokio::test]
 async fn stats_have_the_figures_that_the_exporter_needs() {
     let (mut stream, _, _stop) = serve(limits()).await;
-    ask(&mut stream, "set a 0 0 1\r\n5\r\ncas a 0 0 1 1\r\n6\r\n", "STORED\r\nSTORED\r\n").await;
+    ask(&mut stream, &format!("set a 0 0 1\r\n5\r\ncas a 0 0 1 {FIRST}\r\n6\r\n"), "STORED\r\nSTORED\r\n")
+        .await;
     ask(&mut stream, "cas a 0 0 1 1\r\n7\r\ncas none 0 0 1 1\r\n7\r\n", "EXISTS\r\nNOT_FOUND\r\n").await;
     ask(&mut stream, "decr a 1\r\nincr b 1\r\ndelete a\r\n", "5\r\nNOT_FOUND\r\nDELETED\r\n").await;
     stream.write_all(b"stats\r\n").await.unwrap();

@@ -19,8 +19,8 @@ use crate::data::{InFlight, Monitor, Slice};
 use crate::frontend::blocked::OwnBlocked;
 use crate::frontend::clients::{Clients, Guard};
 use crate::frontend::databases::Selected;
-use crate::frontend::keyspace::masters::Candidate;
 use crate::frontend::monitor::ScriptLines;
+use crate::frontend::node::masters::Candidate;
 
 /// The commands of the port that is only a sentinel.
 const SENTINEL_COMMANDS: &str = "auth client command hello info ping psubscribe punsubscribe quit reset \

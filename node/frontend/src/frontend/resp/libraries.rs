@@ -37,7 +37,7 @@ pub(super) struct Loaded {
 impl Loaded {
     /// Returns the present libraries, if they are loaded.
     pub(super) fn at_hand(&self, server: &ServerState) -> Option<Arc<Libraries>> {
-        self.of_epoch(server.keyspace.document(DocumentName::Libraries).since)
+        self.of_epoch(server.node.document(DocumentName::Libraries).since)
     }
 
     fn of_epoch(&self, epoch: Epoch) -> Option<Arc<Libraries>> {
@@ -50,7 +50,7 @@ impl Loaded {
     /// # Errors
     /// They cannot be loaded.
     pub(super) async fn present(&self, server: &ServerState) -> Result<Arc<Libraries>, Refusal> {
-        self.load(server, server.keyspace.document(DocumentName::Libraries)).await
+        self.load(server, server.node.document(DocumentName::Libraries)).await
     }
 
     async fn load(&self, server: &ServerState, document: Document) -> Result<Arc<Libraries>, Refusal> {

@@ -7,7 +7,6 @@ mod caching;
 mod client;
 mod commands;
 mod counter;
-mod driver;
 mod encoder;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
@@ -40,8 +39,6 @@ mod written;
 #[doc(hidden)]
 pub use self::commands::parameter_of;
 pub(super) use self::counter::Early;
-pub use self::serve::serve;
-#[doc(hidden)]
 pub use self::serve::{serve_after_start, serve_streams};
 
 /// The Redis release whose behaviour this front end has, as reported to clients.

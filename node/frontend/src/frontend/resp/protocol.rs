@@ -34,7 +34,7 @@ use crate::frontend::clients::Pause;
 use crate::frontend::clients::departure::Departure;
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::databases::Selected;
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::node::Node;
 use crate::frontend::pipeline::{Pending, answer_of};
 use crate::frontend::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
 use crate::frontend::shared_state::StateCheck;
@@ -106,8 +106,8 @@ impl ClientProtocol for Resp {
     type State = ServerState;
     type Reply = Waiting;
 
-    fn state(keyspace: Arc<dyn Keyspace>, context: FrontEndContext) -> ServerState {
-        ServerState::new(keyspace, context)
+    fn state(node: Arc<dyn Node>, context: FrontEndContext) -> ServerState {
+        ServerState::new(node, context)
     }
 
     fn context(state: &ServerState) -> &FrontEndContext {
@@ -436,7 +436,7 @@ impl ClientProtocol for Resp {
     }
 
     async fn check_listener(&mut self, pipeline: &mut Pipeline) {
-        if self.server.keyspace.wait_current(true).await.is_err() {
+        if self.server.node.wait_current(true).await.is_err() {
             self.end_listening(pipeline);
         }
     }
@@ -534,7 +534,7 @@ impl Resp {
         let mut group = self.batch.group(PREFETCH_GROUP).peekable();
         let Some(index) = group.peek().and_then(|args| command.keys.of(*args).next()) else { return };
         let keys: SmallVec<_, PREFETCH_GROUP> = group.map(|args| args.get(index)).collect();
-        self.server.keyspace.prefetch(&keys, !command.writes());
+        self.server.plane.prefetch(&keys, !command.writes());
     }
 
     /// Answers the GETs from the current command on, as far as that is possible at once. Returns whether it

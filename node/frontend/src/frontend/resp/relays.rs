@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::number::parse_u64;
 use super::reply::Refusal;
+use crate::data::Plane;
 use crate::frontend::clients::Clients;
-use crate::frontend::keyspace::Keyspace;
 use crate::host::Host;
 use crate::id::NodeId;
 use crate::tracking::Inbox;
@@ -52,7 +52,7 @@ const UNREACHED: &str = "TRYAGAIN the node of that client does not answer, or ru
 
 /// The relays of this node, and those of other nodes to it.
 pub(super) struct Relays {
-    keyspace: Arc<dyn Keyspace>,
+    plane: Arc<Plane>,
     clients: Arc<Clients>,
     host: Host,
     /// Makes the names of its relays differ from those of other processes.
@@ -84,14 +84,9 @@ fn word(number: u64) -> Bytes {
 }
 
 impl Relays {
-    pub(super) fn new(
-        keyspace: &Arc<dyn Keyspace>,
-        clients: &Arc<Clients>,
-        host: &Host,
-        run_id: &str,
-    ) -> Self {
+    pub(super) fn new(plane: &Arc<Plane>, clients: &Arc<Clients>, host: &Host, run_id: &str) -> Self {
         Self {
-            keyspace: Arc::clone(keyspace),
+            plane: Arc::clone(plane),
             clients: Arc::clone(clients),
             host: host.clone(),
             run_id: run_id.to_owned(),
@@ -122,7 +117,7 @@ impl Relays {
     }
 
     async fn node_of(&self, id: u64) -> Result<NodeId, Refusal> {
-        let nodes = self.keyspace.front_ends().map(|it| it.others_up()).unwrap_or_default();
+        let nodes = self.plane.front_ends().others_up();
         let ask = async |node| (node, self.ask(node, vec![HAS.into(), word(id)]).await);
         let (mut answers, mut refusal) =
             (FuturesUnordered::from_iter(nodes.into_iter().map(ask)), NO_LISTENER);
@@ -138,7 +133,7 @@ impl Relays {
 
     /// Returns the listeners of a question that the node does not have; `None` if it has not said so.
     async fn ask(&self, node: NodeId, words: Vec<Bytes>) -> Option<Vec<u64>> {
-        let answer = self.keyspace.front_ends()?.ask_node(node, words).await?;
+        let answer = self.plane.front_ends().ask_node(node, words).await?;
         let (_, gone) = answer.split_first().filter(|(first, _)| *first == KNOWN)?;
         gone.iter().map(|id| parse_u64(id)).collect()
     }

@@ -216,9 +216,10 @@ fn is_barred(pipeline: &Pipeline<Waiting>, command: &Command, args: Args<'_>, wr
 /// command, so programs expect that a read after a push does not find their element.
 #[inline]
 pub(super) fn yields(command: &Command, args: Args<'_>, server: &ServerState, client: &Client) -> bool {
-    let Some(blocking) = server.keyspace.blocking().filter(|blocking| blocking.has_turns()) else {
+    let blocking = server.plane.blocking();
+    if !blocking.has_turns() {
         return false;
-    };
+    }
     let has_turn = |index| {
         client.database.namespace().stored_key(args.get(index)).is_ok_and(|key| blocking.has_turn(&key))
     };
@@ -228,9 +229,7 @@ pub(super) fn yields(command: &Command, args: Args<'_>, server: &ServerState, cl
 
 /// Waits for the clients to which a command [`yields`].
 pub(super) async fn after_turns(server: &ServerState) {
-    if let Some(blocking) = server.keyspace.blocking() {
-        blocking.after_turns().await;
-    }
+    server.plane.blocking().after_turns().await;
 }
 
 #[inline]

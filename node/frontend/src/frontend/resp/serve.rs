@@ -16,32 +16,22 @@ use crate::frontend::clients::departure::Probe;
 use crate::frontend::connection::{Connection, stopped};
 use crate::frontend::context::FrontEndContext;
 use crate::frontend::databases::release_abandoned;
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::node::Node;
 use crate::frontend::protocol::{Accepted, ClientProtocol, Place};
 use crate::frontend::security::Held;
 use crate::frontend::server;
 
-/// Serves Redis clients of `keyspace` on `listener`, with the limits and the security of `context`, until
-/// `stopping` is `true` or its sender is dropped; then waits for the connections to end.
-pub async fn serve(
-    keyspace: Arc<dyn Keyspace>,
-    context: FrontEndContext,
-    listener: TcpListener,
-    stopping: watch::Receiver<bool>,
-) {
-    serve_after_start(keyspace, context, (listener, None), Vec::new(), stopping).await;
-}
-
-/// Does the same, and takes over the connections that have waited for the start. The second port is only a
-/// sentinel.
+/// Serves Redis clients of `node` on `listener`, with the limits and the security of `context`, until
+/// `stopping` is `true` or its sender is dropped; then waits for the connections to end. Takes over the
+/// connections that have waited for the start. The second port is only a sentinel.
 pub async fn serve_after_start(
-    keyspace: Arc<dyn Keyspace>,
+    node: Arc<dyn Node>,
     context: FrontEndContext,
     (listener, sentinel): (TcpListener, Option<TcpListener>),
     held: Vec<Held>,
     stopping: watch::Receiver<bool>,
 ) {
-    let state = Arc::new(Resp::state(keyspace, context));
+    let state = Arc::new(Resp::state(node, context));
     let sentinel = OptionFuture::from(sentinel.map(|listener| {
         listener.local_addr().iter().for_each(|address| _ = state.sentinel_port.set(address.port()));
         server::accept::<Resp>(Arc::clone(&state), (listener, Place::Sentinel), Vec::new(), stopping.clone())
@@ -52,12 +42,12 @@ pub async fn serve_after_start(
 
 /// Serves each of `streams` as a client, until their sender is dropped.
 pub async fn serve_streams<S: Probe + AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    keyspace: Arc<dyn Keyspace>,
+    node: Arc<dyn Node>,
     context: FrontEndContext,
     mut streams: mpsc::Receiver<S>,
     stopping: watch::Receiver<bool>,
 ) {
-    let state = Arc::new(Resp::state(keyspace, context));
+    let state = Arc::new(Resp::state(node, context));
     let accept = async {
         let mut stopping = stopping.clone();
         while let Some(stream) = tokio::select! {
@@ -97,7 +87,7 @@ async fn with_duties(
         biased;
         never = commands::follow_settings(state) => match never {},
         never = commands::watch_for_sentinel(state) => match never {},
-        never = release_abandoned(state.keyspace.as_ref()) => match never {},
+        never = release_abandoned(state.node.as_ref()) => match never {},
         never = note_stop => match never {},
         () = accept => {}
     }

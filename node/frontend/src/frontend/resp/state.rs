@@ -7,7 +7,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::commands::Referrals;
-use super::driver::{driver_of, sequencer_of};
 use super::libraries::Loaded;
 use super::relays::Relays;
 use super::reply::Refusal;
@@ -15,14 +14,14 @@ use super::scripts::Scripts;
 use super::thresholds::Thresholds;
 use super::tuned::Tuned;
 use crate::access::Access;
-use crate::data::{Driver, Monitors, Sequencer};
+use crate::config::Redirect;
+use crate::data::{Driver, Plane, Reach, Sequencer};
 use crate::databases::Directory;
 use crate::documents::{Document, DocumentName};
 use crate::frontend::bugs::FrontEndBug;
 use crate::frontend::clients::Clients;
 use crate::frontend::context::FrontEndContext;
-use crate::frontend::databases::directory_of;
-use crate::frontend::keyspace::Keyspace;
+use crate::frontend::node::Node;
 use crate::frontend::slowlog::SlowLog;
 use crate::host::{Host, Machine};
 use crate::kv::{Call, Tuning};
@@ -36,14 +35,14 @@ const RANDOM_ID_DIGITS: usize = 12;
 
 /// State that all Redis connections share.
 pub(super) struct ServerState {
-    pub(super) keyspace: Arc<dyn Keyspace>,
+    pub(super) plane: Arc<Plane>,
+    pub(super) node: Arc<dyn Node>,
     pub(super) driver: Driver,
     pub(super) sequencer: Arc<Sequencer>,
     pub(super) front_end: FrontEndContext,
     /// The source of tasks.
     pub(super) host: Host,
     pub(super) clients: Arc<Clients>,
-    pub(super) monitors: Option<Arc<Monitors>>,
     pub(super) directory: Arc<Directory>,
     /// Number of the databases that clients can select.
     pub(super) databases: u16,
@@ -57,6 +56,7 @@ pub(super) struct ServerState {
     /// The port that is only a sentinel, if the node has one.
     pub(super) sentinel_port: OnceLock<u16>,
     page_bytes: u32,
+    redirect: Redirect,
     /// The settings of these names.
     pub(super) atomic_keys: bool,
     pub(super) return_elements: bool,
@@ -71,27 +71,30 @@ pub(super) struct ServerState {
 }
 
 impl ServerState {
-    pub(super) fn new(keyspace: Arc<dyn Keyspace>, front_end: FrontEndContext) -> Self {
+    pub(super) fn new(node: Arc<dyn Node>, front_end: FrontEndContext) -> Self {
         let page_bytes = u32::try_from(front_end.configured.borrow().node.page_bytes).unwrap_or(u32::MAX);
         let databases = u16::try_from(front_end.configured.borrow().node.databases).unwrap_or(1);
         let settings = Arc::clone(&front_end.configured.borrow().node);
         let host = front_end.threads.host();
-        let driver = driver_of(&keyspace, front_end.limits.value_bytes_max);
+        let plane = Arc::clone(node.plane());
+        let driver = plane.driver();
+        let redirect = node.redirect();
         let (clients, seeds) = (Arc::default(), AtomicU64::new(random(&host)));
         let run_id = hex::encode([(); 20].map(|()| random(&host) as u8));
         Self {
-            relays: Arc::new(Relays::new(&keyspace, &clients, &host, &run_id)),
+            relays: Arc::new(Relays::new(&plane, &clients, &host, &run_id)),
             sentinel_port: OnceLock::new(),
-            next_client: AtomicU64::new(first_client(keyspace.as_ref(), &run_id)),
+            next_client: AtomicU64::new(first_client(redirect, &run_id)),
             atomic_keys: settings.atomic_keys,
             return_elements: settings.return_elements,
-            sequencer: sequencer_of(&keyspace, &driver, &host),
+            sequencer: Sequencer::new(driver.clone(), host.clone()),
             driver,
-            ordered_pipelines: settings.ordered_pipelines && !keyspace.redirects(),
-            directory: directory_of(keyspace.as_ref()),
+            ordered_pipelines: settings.ordered_pipelines && redirect == Redirect::Proxy,
+            directory: Arc::clone(plane.directory()),
             databases,
-            monitors: keyspace.monitors().cloned(),
-            keyspace,
+            plane,
+            node,
+            redirect,
             front_end,
             clients,
             slowlog: SlowLog::default(),
@@ -107,6 +110,16 @@ impl ServerState {
         }
     }
 
+    /// Returns whether the node redirects clients to a key's primary instead of forwarding their commands.
+    pub(super) fn redirects(&self) -> bool {
+        self.redirect != Redirect::Proxy
+    }
+
+    /// Returns the keys that SCAN, KEYS, DBSIZE and keyspace events show to the clients of this node.
+    pub(super) fn reach(&self) -> Reach {
+        if self.redirect == Redirect::Cluster { Reach::OwnPartitions } else { Reach::Cluster }
+    }
+
     /// Returns a random number, which follows from the seed in a simulation.
     pub(super) fn random(&self) -> u64 {
         random(&self.host)
@@ -115,7 +128,7 @@ impl ServerState {
     /// Returns whether a monitor on any node wants the commands of this one.
     #[inline]
     pub(super) fn is_monitored(&self) -> bool {
-        self.monitors.as_deref().is_some_and(Monitors::is_recording)
+        self.plane.monitors().is_recording()
     }
 
     /// Gives a call its seed, and the settings of this node.
@@ -140,11 +153,11 @@ impl ServerState {
         edit: impl Fn(Document) -> F,
     ) -> Result<T, Refusal> {
         for _ in 0..TRIES_MAX {
-            let present = self.keyspace.document(name);
+            let present = self.node.document(name);
             let (since, before) = (present.since, present.text.clone());
             let (text, result) = edit(present).await?;
             let written = text == before && FrontEndBug::EqualTextIsWritten.is_planted() || {
-                let written = self.keyspace.write_document(name, since, text).await;
+                let written = self.node.write_document(name, since, text).await;
                 written.map_err(|error| format!("ERR {error}"))?
             };
             if written {
@@ -158,10 +171,9 @@ impl ServerState {
 
 /// Returns the id of a process's first connection. A random one makes each id name one connection in the
 /// whole cluster, also after a restart. Nodes that redirect count from 1, as those of Redis Cluster do.
-fn first_client(keyspace: &dyn Keyspace, run_id: &str) -> u64 {
+fn first_client(redirect: Redirect, run_id: &str) -> u64 {
     let random = run_id.get(..RANDOM_ID_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    let is_shared = keyspace.front_ends().is_some() && !keyspace.redirects();
-    random.filter(|_| is_shared).map_or(1, |random| SHARED_IDS_FROM + random)
+    random.filter(|_| redirect == Redirect::Proxy).map_or(1, |random| SHARED_IDS_FROM + random)
 }
 
 fn random(host: &Host) -> u64 {

@@ -1,6 +1,8 @@
 //! Whole connections as a client sees them: replies in order, commands that see the effects of those before
 //! them, Redis's texts.
 
+mod pipelines;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +12,23 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use crate::frontend::limits::ClientLimits;
-use crate::frontend::pipeline::LARGE_BYTES;
-use crate::frontend::testing::{self, Memory, ask};
+use crate::frontend::testing::{self, TestNode, ask};
 
 /// Serves a front end on a free port. It ends when the sender is dropped.
 async fn serve(limits: ClientLimits) -> (TcpStream, SocketAddr, watch::Sender<bool>) {
+    serve_on(TestNode::of_values_to(limits.value_bytes_max), limits).await
+}
+
+async fn serve_on(node: Arc<TestNode>, limits: ClientLimits) -> (TcpStream, SocketAddr, watch::Sender<bool>) {
     let (listener, addr) = testing::listen().await;
     let (stop, stopping) = watch::channel(false);
-    let memory = Arc::new(Memory::of_values_to(limits.value_bytes_max));
-    tokio::spawn(super::serve(memory, testing::context(limits), listener, stopping));
+    tokio::spawn(super::serve_after_start(
+        node,
+        testing::context(limits),
+        (listener, None),
+        Vec::new(),
+        stopping,
+    ));
     (TcpStream::connect(addr).await.unwrap(), addr, stop)
 }
 
@@ -70,7 +80,7 @@ async fn commands_answer_as_in_redis() {
         ("DEL a a b none\r\n", ":2\r\n"),
         ("TYPE s\r\n", "+string\r\n"),
         ("DBSIZE\r\n", ":2\r\n"),
-        ("SCAN 0 COUNT 1 MATCH n*\r\n", "*2\r\n$19\r\n8286623314361712640\r\n*1\r\n$1\r\nn\r\n"),
+        ("SCAN 0 COUNT 1 MATCH n*\r\n", "*2\r\n$16\r\n1891159999774720\r\n*1\r\n$1\r\nn\r\n"),
         ("SCAN x\r\n", "-ERR invalid cursor\r\n"),
         ("SELECT 0\r\n", "+OK\r\n"),
         ("SELECT 16\r\n", "-ERR DB index is out of range\r\n"),
@@ -288,6 +298,19 @@ async fn scripts_answer_as_in_redis() {
     ask(&mut stream, "EVAL x -1\r\n", "-ERR Number of keys can't be negative\r\n").await;
     // Keys of several slots.
     ask(&mut stream, "EVAL return#KEYS 2 a b\r\n", ":2\r\n").await;
+}
+
+#[tokio::test]
+async fn scripts_under_protocol_1_write_strings_but_no_collections() {
+    let (mut stream, _, _stop) = serve_on(TestNode::of_protocol(1, 1 << 20), limits()).await;
+    let add = "EVAL \"return {redis.call('incr','near'), redis.call('incr','far')}\" 0\r\n";
+    ask(&mut stream, add, "*2\r\n:1\r\n:1\r\n").await;
+    for key in ["list", "slow"] {
+        let push = format!("EVAL \"redis.call('incr','far') redis.pcall('lpush',KEYS[1],1)\" 1 {key}\r\n");
+        ask(&mut stream, &push, "-TRYAGAIN this command needs version 2 of the peer protocol").await;
+        while stream.read_u8().await.unwrap() != b'\n' {}
+    }
+    ask(&mut stream, "DBSIZE\r\nGET far\r\n", ":2\r\n$1\r\n1\r\n").await;
 }
 
 #[tokio::test]
@@ -521,50 +544,17 @@ async fn a_setting_of_the_cluster_holds_until_a_client_or_the_node_sets_another(
 #[tokio::test]
 async fn resp3_applies_from_hello_on() {
     let (mut stream, _, _stop) = serve(limits()).await;
+    ask(&mut stream, "CLIENT ID\r\n", ":").await;
+    let mut id = String::from(":");
+    while !id.ends_with('\n') {
+        id.push(stream.read_u8().await.unwrap().into());
+    }
     let greeting =
         "%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:3\r\n";
     ask(&mut stream, "GET a\r\nHELLO 3\r\n", &format!("$-1\r\n{greeting}")).await;
-    let rest = "$2\r\nid\r\n:1\r\n$4\r\nmode\r\n$7\r\ncluster\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n";
+    ask(&mut stream, "", &format!("$2\r\nid\r\n{id}")).await;
+    let rest = "$4\r\nmode\r\n$7\r\ncluster\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n";
     ask(&mut stream, "GET a\r\n", &format!("{rest}_\r\n")).await;
-}
-
-#[tokio::test]
-async fn a_pipeline_keeps_the_order_of_its_commands_and_each_sees_those_before_it() {
-    let (mut stream, _, _stop) = serve(limits()).await;
-    let (mut request, mut expected) = (String::new(), String::new());
-    for number in 1..=100 {
-        request.push_str(&format!("SET slow{} {number}\r\nGET slow{}\r\n", number % 3, number % 3));
-        request.push_str(&format!("INCR slow-n\r\nPING {number}\r\nEXISTS slow-n fast\r\n"));
-        let text = number.to_string();
-        let bulk = format!("${}\r\n{text}\r\n", text.len());
-        expected.push_str(&format!("+OK\r\n{bulk}:{number}\r\n{bulk}:1\r\n"));
-    }
-    ask(&mut stream, &format!("{request}DBSIZE\r\n"), &format!("{expected}:4\r\n")).await;
-}
-
-#[tokio::test]
-async fn large_values_keep_their_place_among_the_replies() {
-    let (mut stream, _, _stop) = serve(limits()).await;
-    let large = format!("${LARGE_BYTES}\r\n{}\r\n", "v".repeat(LARGE_BYTES));
-    for key in ["large", "slow-large"] {
-        ask(&mut stream, &set_and_its_begin(key, LARGE_BYTES).0, "+OK\r\n").await;
-        let request = format!("PING 1\r\nGET {key}\r\nGET {key}\r\nPING 2\r\nSET slow 1\r\nGET {key}\r\n");
-        let expected = format!("$1\r\n1\r\n{large}{large}$1\r\n2\r\n+OK\r\n{large}");
-        ask(&mut stream, &request, &expected).await;
-        let muted = format!("CLIENT REPLY SKIP\r\nGET {key}\r\nPING\r\n");
-        ask(&mut stream, &muted, "+PONG\r\n").await;
-    }
-    // An error for unreadable input comes after the value, too.
-    let error = "-ERR Protocol error: invalid multibulk length\r\n";
-    ask(&mut stream, "GET large\r\n*x\r\n", &format!("{large}{error}")).await;
-}
-
-/// The answer that the next command waits for may arrive before the connection begins to wait for it.
-#[tokio::test]
-async fn a_pipeline_on_one_key_never_stalls() {
-    let (mut stream, _, _stop) = serve(limits()).await;
-    let request = "INCR slow-but-there\r\n".repeat(3);
-    ask(&mut stream, &request, ":1\r\n:2\r\n:3\r\n").await;
 }
 
 #[tokio::test]

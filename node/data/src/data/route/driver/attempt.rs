@@ -1,4 +1,4 @@
-//! Evaluates a group of transactions in rounds and runs, with or without locks.
+//! Evaluates a group of transactions in rounds and runs.
 //!
 //! An *attempt* locks the known keys. A *round* evaluates all parts, and then locks the keys that they have
 //! guessed; another round follows unless all guesses were right. A *run* evaluates one part, and is repeated
@@ -15,9 +15,9 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::groups::Group;
+use super::handle::{Driver, PageList};
 use super::inputs::{Fetched, Mode, of_read, void};
 use super::plain::Outcomes;
-use super::store::{Driver, PageList};
 use super::work::{Body, Done, Output, Part, Work};
 use super::workspace::{Abort, REPLAYED, SharedWorkspace, Workspace};
 use crate::channels::Message;
@@ -81,8 +81,6 @@ pub(super) struct Attempt<'a> {
     /// The memory that it reserves first, because an earlier attempt has lacked it.
     pub(super) needs: u64,
     pub(super) workspace: SharedWorkspace,
-    /// Without locks: the place of each [`Part::Step`] among the steps that the primary repeats.
-    pub(super) places: Vec<usize>,
 }
 
 pub(super) fn too_many_rounds() -> Halt {
@@ -98,12 +96,12 @@ impl Attempt<'_> {
     /// Returns the time for which it waits while others may be waiting for it.
     pub(super) fn patience(&self) -> Duration {
         if planted(Mutation::PatientLocks) {
-            return 4 * self.driver.site.timeout();
+            return 4 * self.driver.timeout();
         }
         let stalls =
             self.group.members.iter().map(|member| member.stalls + member.lost_turns).max().unwrap_or(0);
         let doublings = stalls.saturating_sub(PLAIN_STALLS).min(DOUBLINGS_MAX);
-        self.driver.site.patience() * (1 << doublings) + KEY_TIME * self.keys.len() as u32
+        self.driver.committer.contention.patience() * (1 << doublings) + KEY_TIME * self.keys.len() as u32
     }
 
     pub(super) async fn weigh_keys(&mut self) {
@@ -179,14 +177,12 @@ impl Attempt<'_> {
         workspace.prepaid_bytes = self.group.members.iter().map(|member| member.work.bytes()).sum();
         workspace.begin(origin);
         workspace.inputs.patience = (self.group.is_shared() || hides).then(|| self.patience());
-        self.places.clear();
     }
 
     /// Drops the last round, and returns whether an empty commit must confirm its abort. A page also differs
     /// from its head if the key has changed meanwhile.
     pub(super) fn doubts(&mut self, abort: &Abort) -> bool {
         self.workspace.lock().begin(REPLAYED);
-        self.places.clear();
         matches!(abort, Abort::Failed(Failure::Damaged(_)))
     }
 
@@ -206,8 +202,9 @@ impl Attempt<'_> {
         }
         let stamp = |key: &Bytes| Operation { key: key.clone(), action: Action::Stamp { with_value: false } };
         for absences in absences.chunks(STAMPS_MAX) {
-            let tickets =
-                Vec::from_iter(absences.iter().map(|(key, _)| self.driver.store.submit(stamp(key))));
+            let tickets = Vec::from_iter(
+                absences.iter().map(|(key, _)| self.driver.committer.router.submit(stamp(key))),
+            );
             for (ticket, (_, earlier)) in tickets.into_iter().zip(absences) {
                 let outcome = ticket.wait().await.map_err(of_read)?;
                 if !matches!(outcome, Outcome::Stamped(now) if now.is_unchanged_since(earlier)) {
@@ -281,7 +278,7 @@ impl Attempt<'_> {
 
     /// Time stands still only within one request. A later one must not set an expiry that has passed already.
     fn advance_time(&self) {
-        self.workspace.lock().draft.advance_to(self.driver.store.cluster_ms());
+        self.workspace.lock().draft.advance_to(self.driver.shared().time.now_ms());
     }
 
     async fn run_step(
@@ -296,7 +293,6 @@ impl Attempt<'_> {
             answer = Workspace::compute(&self.workspace, move |workspace| workspace.evaluate(&step)).await;
         }
         let mut workspace = self.workspace.lock();
-        self.places.extend(workspace.record(|| step.clone()));
         let result = answer.ok_or_else(void).flatten()?;
         if let Ok(outcome) = &result {
             let kept = workspace.draft.keep_answer(outcome);
@@ -313,7 +309,7 @@ impl Attempt<'_> {
         let mut runs = 1;
         self.workspace.lock().save();
         loop {
-            self.driver.site.count_script_run();
+            self.driver.committer.counters.script_runs.add(1);
             let result = body.run(&self.workspace).await;
             let is_void = self.fetch_lack(&mut runs, before_wait).await;
             if is_void == Ok(false) {
@@ -338,7 +334,7 @@ impl Attempt<'_> {
         let (fetched, mut workspace) = (lack.await, self.workspace.lock());
         workspace.inputs.add(fetched)?;
         *runs += 1;
-        workspace.inputs.wants_thread = wants_thread || *runs > TASK_RUNS && self.driver.site.has_threads();
+        workspace.inputs.wants_thread = wants_thread || *runs > TASK_RUNS && self.driver.has_threads();
         Ok(true)
     }
 
@@ -364,13 +360,13 @@ impl Attempt<'_> {
     ) -> Results {
         if receivers.is_empty() {
             receivers =
-                join_all(messages_of(&results).into_iter().map(|it| self.driver.store.publish(it))).await;
+                join_all(messages_of(&results).into_iter().map(|it| self.driver.shared().publish(it))).await;
         }
         let mut outcomes = outcomes.into_iter();
         let mut receivers = receivers.into_iter();
         for (done, count) in results.iter_mut().flatten().zip(counts) {
             done.outcomes.extend(outcomes.by_ref().take(count));
-            done.outcomes.iter_mut().flatten().for_each(|outcome| self.driver.pool.keep(outcome));
+            done.outcomes.iter_mut().flatten().for_each(|outcome| self.driver.shared().pool.keep(outcome));
             let counted = done.messages.drain(..).zip(receivers.by_ref());
             done.receivers.extend(counted.filter_map(|((_, is_part), count)| is_part.then_some(count)));
         }

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::attempt::{Attempt, Results};
-use super::store::Driver;
+use super::handle::Driver;
 use super::work::{Done, Part, Work};
 use super::workspace::Abort;
 use crate::data::message::{self, Request};
@@ -168,13 +168,11 @@ impl Attempt<'_> {
     /// that may have dropped that (rule R22).
     pub(super) fn check_delegated(&self, receipt: &Once, done: &Done) -> Result<(), Failure> {
         let bytes: usize = done.outcomes.iter().flatten().map(Outcome::bytes).sum();
-        let may_run: bool = self.driver.site.committer().is_some_and(|committer| {
-            let shared = &committer.shared;
-            committer.is_primary(partition_of(&receipt.key))
-                && receipt.until_ms > shared.dropped_receipts_until_ms.load(Ordering::Acquire)
-                && receipt.until_ms >= shared.time.now_ms()
-                && !bars_request(self.workspace.lock().stored(&receipt.key), receipt)
-        });
+        let shared = self.driver.shared();
+        let may_run: bool = self.driver.committer.is_primary(partition_of(&receipt.key))
+            && receipt.until_ms > shared.dropped_receipts_until_ms.load(Ordering::Acquire)
+            && receipt.until_ms >= shared.time.now_ms()
+            && !bars_request(self.workspace.lock().stored(&receipt.key), receipt);
         if may_run && bytes as u64 <= DELEGATED_BYTES_MAX { Ok(()) } else { Err(Failure::long()) }
     }
 
@@ -185,7 +183,7 @@ impl Attempt<'_> {
         Vec::from_iter(delegated.map(|(receipt, done)| {
             let mut outcome = Outcome::Transaction(Some(done.outcomes.clone()));
             outcome.renumber(&|version| if version < UNNUMBERED { version } else { 0 });
-            (receipt.key.clone(), receipt_of(receipt, outcome, self.driver.value_bytes_max))
+            (receipt.key.clone(), receipt_of(receipt, outcome, self.driver.shared().limits.value_bytes_max))
         }))
     }
 }

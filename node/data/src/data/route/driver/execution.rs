@@ -6,14 +6,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::attempt::{Attempt, Halt, Results};
-use super::groups::{Group, Member};
+use super::groups::Group;
+use super::handle::Driver;
 use super::reserving::next_need;
-use super::store::Driver;
 use super::workspace::{Abort, Workspace};
-use crate::data::route::commit::committer::Committer;
 use crate::data::route::commit::hold::Hold;
 use crate::kv::Failure;
-use crate::pool::Meter;
 
 /// Number of the attempts that a transaction with bodies or many pages makes, however long each takes.
 const ATTEMPTS_MIN: u32 = 4;
@@ -21,11 +19,12 @@ const ATTEMPTS_MIN: u32 = 4;
 const PAUSE_MS_MAX: u64 = 20;
 const CONTENDED: &str =
     "other transactions or changes of the cluster kept the keys of this transaction; nothing was done; retry";
+const STARTING: &str = "this node is starting; nothing was done; retry";
 
 impl Driver {
     /// Executes the first members of a group, and removes them from it. At least one member leaves, unless
     /// the group has waited for keys that none of them needs any more.
-    pub(super) async fn execute_group(&self, committer: &Arc<Committer>, group: &mut Group) {
+    pub(super) async fn execute_group(&self, group: &mut Group) {
         let began: Instant = Instant::now();
         let ended: Result<Results, Halt> = self.attempt_until_done(group).await;
         // Also after a failure: on slow links, no wide group may succeed without a gate.
@@ -33,11 +32,11 @@ impl Driver {
         let abort = match ended {
             Ok(results) => {
                 let members = group.take(0..results.len());
-                committer.shared.note_uses(members.iter().flat_map(|member| member.keys()));
+                self.shared().note_uses(members.iter().flat_map(|member| member.keys()));
                 return members.into_iter().zip(results).for_each(|(member, done)| member.end(Ok(done)));
             }
-            Err(Halt::Stalled(partitions)) => return self.divide(committer, group, &partitions, true),
-            Err(Halt::Queued(partition)) => return self.divide(committer, group, &[partition], false),
+            Err(Halt::Stalled(partitions)) => return self.divide(group, &partitions, true),
+            Err(Halt::Queued(partition)) => return self.divide(group, &[partition], false),
             Err(Halt::Conflict) => Failure::Refused(CONTENDED.to_owned()).into(),
             Err(Halt::Aborted(abort)) => abort,
         };
@@ -47,31 +46,18 @@ impl Driver {
         let is_long = matches!(&abort, Abort::Failed(failure) if failure.is_long());
         let must_queue = group.has_queue() && abort == Failure::short_of_memory().into();
         for member in group.take(0..count) {
-            if is_long || must_queue || may_retry && self.site.can_serve(&mut member.keys()) {
-                self.set_aside(committer, member, &abort);
+            if is_long || must_queue || may_retry && self.can_serve(member.keys()) {
+                self.set_aside(member, &abort);
             } else {
                 member.end(Err(abort.clone()));
             }
         }
     }
 
-    /// Executes work on a store that has no groups.
-    pub(super) async fn execute_on_bare_store(&self, member: Member) {
-        let mut group = Group::of(member);
-        let ended = match self.attempt_until_done(&mut group).await {
-            Ok(mut results) => Ok(results.pop().flatten()),
-            Err(Halt::Aborted(abort)) => Err(abort),
-            Err(_) => Err(Failure::Refused(CONTENDED.to_owned()).into()),
-        };
-        if let Some(member) = group.members.pop() {
-            member.end(ended);
-        }
-    }
-
     async fn attempt_until_done(&self, group: &mut Group) -> Result<Results, Halt> {
         let mut keys = Vec::new();
         let (mut attempts, mut needs) = (0, 0);
-        let mut deadline = Instant::now() + self.site.timeout();
+        let mut deadline = Instant::now() + self.timeout();
         loop {
             let is_plain = group.is_plain();
             if attempts >= if is_plain && !self.heavy.is_set() { 1 } else { ATTEMPTS_MIN }
@@ -92,12 +78,10 @@ impl Driver {
                 disk_time: Duration::ZERO,
                 needs,
                 workspace: Arc::clone(&workspace),
-                places: Vec::new(),
             };
-            let ended = match self.hold(is_plain, &meter)? {
-                Some(hold) => attempt.run_locked(hold, attempts).await,
-                None => attempt.run_without_locks().await,
-            };
+            let hold = Hold::new(&self.committer, &self.heavy, &meter)
+                .ok_or_else(|| Failure::Refused(STARTING.to_owned()))?;
+            let ended = attempt.run_locked(hold, attempts).await;
             let lacking = meter.lacking().filter(|_| !group.has_queue());
             // A script keeps its workspace.
             workspace.lock().release();
@@ -109,8 +93,8 @@ impl Driver {
                     if group.members.iter().any(|member| member.work.can_divide()) {
                         return Err(Failure::long().into());
                     }
-                    needs = next_need(&self.pool, group, lacking)?;
-                    deadline = Instant::now() + self.site.timeout();
+                    needs = next_need(&self.shared().pool, group, lacking)?;
+                    deadline = Instant::now() + self.timeout();
                 }
                 Err(Halt::Conflict) => attempts += 1,
                 ended => return ended,
@@ -119,18 +103,6 @@ impl Driver {
             if attempts > 2 {
                 tokio::time::sleep(Duration::from_millis(u64::from(attempts).min(PAUSE_MS_MAX))).await;
             }
-        }
-    }
-
-    /// Returns the locks for an attempt. Version 1 of the peer protocol cannot renew them while a body runs.
-    fn hold(&self, is_plain: bool, meter: &Arc<Meter>) -> Result<Option<Hold>, Failure> {
-        let committer =
-            self.site.committer().filter(|committer| is_plain || committer.shared.state().uses_protocol_2());
-        match committer.map(|committer| Hold::new(committer, &self.heavy, meter)) {
-            Some(None) if is_plain => {
-                Err(Failure::Refused("this node is starting; nothing was done; retry".into()))
-            }
-            hold => Ok(hold.flatten()),
         }
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::store::Driver;
+use super::handle::Driver;
 use super::work::{Ended, Part, Piece, Presence, Work};
 use super::workspace::Abort;
 use crate::data::route::commit::committer::Committer;
@@ -353,7 +353,8 @@ impl Group {
 
 impl Driver {
     /// Starts work in the queue of its keys.
-    pub(super) fn enqueue(&self, committer: &Arc<Committer>, mut member: Member) {
+    pub(super) fn enqueue(&self, mut member: Member) {
+        let committer = &self.committer;
         member.since = Instant::now();
         member.partitions = member.keys().map(|key| partition_of(key)).collect();
         member.partitions.sort_unstable();
@@ -363,7 +364,7 @@ impl Driver {
         member.home = unserved.or(member.home).or_else(|| slow().next());
         // The time-outs of those that wait for a failover must not add up.
         if !member.work.can_share() || unserved.is_some() {
-            return self.start(committer, Group::of(member));
+            return self.start(Group::of(member));
         }
         member.claims = match member.home {
             None => member.keys().map(|key| xxh3_64(key)).collect(),
@@ -389,27 +390,19 @@ impl Driver {
         queue.arrivals.notify_one();
         drop(table);
         if !has_task {
-            self.start(
-                committer,
-                Group {
-                    members: Vec::new(),
-                    queue: Some((Arc::clone(committer), number)),
-                    turn: 0,
-                    ordered: VecDeque::new(),
-                },
-            );
+            self.start(Group {
+                members: Vec::new(),
+                queue: Some((Arc::clone(committer), number)),
+                turn: 0,
+                ordered: VecDeque::new(),
+            });
         }
     }
 
     /// Divides a group that has waited in vain for these partitions. The members without keys there stay.
     /// `has_stalled`: it has held other locks meanwhile, and not only waited for its turn.
-    pub(super) fn divide(
-        &self,
-        committer: &Arc<Committer>,
-        group: &mut Group,
-        partitions: &[Partition],
-        has_stalled: bool,
-    ) {
+    pub(super) fn divide(&self, group: &mut Group, partitions: &[Partition], has_stalled: bool) {
+        let committer = &self.committer;
         if has_stalled {
             committer.counters.stalls.add(1);
             partitions.iter().for_each(|partition| committer.contention.stalled.mark(*partition));
@@ -429,18 +422,18 @@ impl Driver {
                 let home: Option<Partition> =
                     member.home.filter(|_| has_stalled || !member.stays_in_crowd(committer));
                 let stalls: u32 = member.stalls + u32::from(has_stalled);
-                self.enqueue(committer, Member { home, stalls, waits: member.waits + 1, ..member });
+                self.enqueue(Member { home, stalls, waits: member.waits + 1, ..member });
             }
         }
     }
 
     /// Executes a member apart from its group, which it would keep waiting or has made fail.
-    pub(super) fn set_aside(&self, committer: &Arc<Committer>, member: Member, cause: &Abort) {
+    pub(super) fn set_aside(&self, member: Member, cause: &Abort) {
         if !matches!(cause, Abort::Failed(failure) if failure.is_long()) {
             // The limit that it has met may be one of the group.
-            self.start(committer, Group::of(member));
+            self.start(Group::of(member));
         } else if !member.work.can_divide() && member.work.early_reads.is_empty() && !member.is_long {
-            self.enqueue(committer, Member { is_long: true, ..member });
+            self.enqueue(Member { is_long: true, ..member });
         } else {
             member.end(Err(cause.clone()));
         }
@@ -448,17 +441,17 @@ impl Driver {
 
     /// Does the same with the member at a place. Returns `false` if the group has no other one.
     pub(super) fn expel(&self, group: &mut Group, place: usize, cause: &Abort) -> bool {
-        let Some((committer, _)) = group.queue.clone().filter(|_| group.members.len() > 1) else {
+        if !group.has_queue() || group.members.len() <= 1 {
             return false;
-        };
-        group.take(place..place + 1).into_iter().for_each(|member| self.set_aside(&committer, member, cause));
+        }
+        group.take(place..place + 1).into_iter().for_each(|member| self.set_aside(member, cause));
         true
     }
 
     /// Frees those who wait behind a slow group without needing its keys. They have joined its queue for the
     /// key of another waiting member.
-    fn relieve(&self, committer: &Arc<Committer>, number: u64) {
-        let mut table = committer.contention.queues.lock();
+    fn relieve(&self, number: u64) {
+        let mut table = self.committer.contention.queues.lock();
         table.numbers += 1;
         let fresh: u64 = table.numbers;
         table.crowd.change_queue(number, fresh);
@@ -476,25 +469,23 @@ impl Driver {
         let queue = table.by_number.entry(number).or_default();
         queue.members.extend(bound.into_iter().map(|member| member as Box<_>));
         drop(table);
-        free.into_iter().for_each(|member| self.enqueue(committer, *member));
+        free.into_iter().for_each(|member| self.enqueue(*member));
     }
 
     // A task, because a client that leaves must not end a commit halfway.
-    fn start(&self, committer: &Arc<Committer>, mut group: Group) {
-        let host = committer.shared.host.clone();
+    fn start(&self, mut group: Group) {
+        let host = self.shared().host.clone();
         let watcher = self.clone();
-        let node = Arc::clone(committer);
-        committer.shared.host.spawn_here(async move {
+        self.shared().host.spawn_here(async move {
             let queue = group.queue.clone();
             while group.begin_turn() {
                 if group.dismiss_deserted(false) {
                     continue;
                 }
                 let driver = Self { heavy: Heavy::default(), ..watcher.clone() };
-                let committer = Arc::clone(&node);
                 let mut executed = pin!(driver.heavy.clone().run(&host, async move {
-                    let gate: Option<Hold> = group.pass_gate(&committer).await;
-                    driver.execute_group(&committer, &mut group).await;
+                    let gate: Option<Hold> = group.pass_gate(&driver.committer).await;
+                    driver.execute_group(&mut group).await;
                     drop(gate);
                     group.keep_turn().await;
                     group
@@ -503,7 +494,7 @@ impl Driver {
                     let Some((committer, number)) = &queue else { break executed.await };
                     match timeout(SLOW_PATIENCES * committer.contention.patience(), &mut executed).await {
                         Ok(group) => break group,
-                        Err(_) => watcher.relieve(committer, *number),
+                        Err(_) => watcher.relieve(*number),
                     }
                 };
             }

@@ -19,8 +19,8 @@ use indexmap::{IndexMap, IndexSet};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::handle::{Driver, PageList};
 use super::pages::{Pages, Wanted};
-use super::store::{Driver, PageList};
 use crate::exchange::{Ticket, abandoned};
 use crate::kv::{Action, Entry, Expected, Failure, Operation, Outcome, PageRequest, beyond_limit};
 use crate::partition::{READ_BYTES_MAX, TOO_MUCH, check_key_count};
@@ -120,7 +120,7 @@ pub(super) fn of_read(failure: Failure) -> Failure {
 impl Inputs {
     pub(super) fn new(driver: Driver) -> Self {
         Self {
-            meter: Meter::new(&driver.pool, Share::Work),
+            meter: Meter::new(&driver.shared().pool, Share::Work),
             driver,
             keys: IndexMap::new(),
             guessed: Vec::new(),
@@ -186,10 +186,10 @@ impl Inputs {
             if place.is_some() {
                 continue;
             }
-            match self.driver.site.in_copy(key) {
+            match self.driver.committer.in_copy(key) {
                 Some(entry) => self.guess(key, entry)?,
                 None if self.reads_guesses => unread.push(key.clone()),
-                None => self.guess(key, self.driver.site.recently_written(key))?,
+                None => self.guess(key, self.driver.committer.recently_written(key))?,
             }
         }
         unread.chunks(READS_MAX).try_for_each(|keys| self.obtain(|inputs| inputs.read_unlocked(keys)))
@@ -256,7 +256,7 @@ impl Inputs {
     pub(super) fn add(&mut self, fetched: Result<Fetched, Failure>) -> Result<(), Failure> {
         match fetched.map_err(of_read)? {
             Fetched::Pages(pages) => {
-                self.pages.add(pages, self.driver.pool.size() / CACHED_PARTS);
+                self.pages.add(pages, self.driver.shared().pool.size() / CACHED_PARTS);
                 // Already during a step, which may fetch from a slow disk for long.
                 if self.pages.bytes > HEAVY_BYTES {
                     self.driver.heavy.set();
@@ -284,7 +284,11 @@ impl Inputs {
 
     fn read_unlocked(&self, keys: &[Bytes]) -> Fetch {
         let reads = Vec::from_iter(keys.iter().cloned().map(|key| {
-            let ticket = self.driver.store.submit(Operation { key: key.clone(), action: Action::ReadRecord });
+            let ticket = self
+                .driver
+                .committer
+                .router
+                .submit(Operation { key: key.clone(), action: Action::ReadRecord });
             async move {
                 // Any guess is safe, and the key's lock reports a failure that lasts.
                 match tokio::time::timeout(GUESS_WAIT_MAX, ticket.wait()).await {
@@ -298,7 +302,7 @@ impl Inputs {
 
     fn page(&mut self, key: &Bytes) -> Result<Option<Bytes>, Failure> {
         if self.mode == Mode::AtOnce
-            && let Some(page) = self.driver.store.page_at_hand(key)
+            && let Some(page) = self.driver.committer.router.cells.page_at_hand(key)
         {
             return Ok(page);
         }
@@ -306,7 +310,7 @@ impl Inputs {
             return Ok(page);
         }
         if !self.distrusts_copies
-            && let Some(page) = self.driver.site.guess_page(key)
+            && let Some(page) = self.driver.guess_page(key)
         {
             self.has_guessed_page = true;
             return Ok(Some(page));
@@ -322,14 +326,13 @@ impl Inputs {
         let lacking = batch.iter().filter(|page| !self.pages.has(page));
         let (id, _) = tree_of(lacking.clone().next()?)?;
         let numbers = lacking.filter_map(|page| tree_of(page)?.1).collect();
-        Some(self.driver.store.submit(PageRequest::Read { id, numbers }.about(owner.clone())))
+        Some(self.driver.committer.router.submit(PageRequest::Read { id, numbers }.about(owner.clone())))
     }
 
     fn fetch_pages(&mut self, wanted: Wanted, batch: &[Bytes]) -> Fetch {
         let batch = self.read_batch(&wanted.owner, batch);
-        let start = |Wanted { owner, page, bytes_max }| self.driver.store.pages(owner, page, bytes_max);
-        let ahead =
-            self.pages.ahead(|page| !self.distrusts_copies && self.driver.site.guess_page(page).is_some());
+        let start = |Wanted { owner, page, bytes_max }| self.driver.read_pages(owner, page, bytes_max);
+        let ahead = self.pages.ahead(|page| !self.distrusts_copies && self.driver.guess_page(page).is_some());
         let (key, needed, ahead) =
             (wanted.page.clone(), start(wanted), join_all(ahead.into_iter().map(start)));
         Box::pin(async move {

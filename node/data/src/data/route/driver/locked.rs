@@ -30,7 +30,8 @@ impl Attempt<'_> {
         }
         let permits = self.enter(&mut hold, failed == 0).await?;
         // After this time it waits for something else than this node's processors.
-        let time = self.driver.site.patience() + KEY_TIME * self.keys.len().min(WAVE_KEYS) as u32;
+        let time =
+            self.driver.committer.contention.patience() + KEY_TIME * self.keys.len().min(WAVE_KEYS) as u32;
         let mut executed = pin!(self.execute(hold, failed == 0));
         if permits.is_some() && !planted(Mutation::PermitsWhileStalled) {
             match timeout(time, &mut executed).await {
@@ -134,7 +135,7 @@ impl Attempt<'_> {
         let plan = {
             let workspace = self.workspace.lock();
             let stored = |key: &Bytes| workspace.inputs.keys.get(key)?.as_ref();
-            Plan::of(&mut effects, originals, stored, self.driver.site.uses_protocol_3())
+            Plan::of(&mut effects, originals, stored, self.driver.has_paged_strings())
         };
         let remembers = self.workspace.lock().has_calls && !self.driver.heavy.is_set();
         if !plan.is_empty() {

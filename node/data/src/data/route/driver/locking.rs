@@ -57,7 +57,7 @@ impl Attempt<'_> {
             // Those who have the permits may be waiting for these locks.
             return unconstrained(permits).now_or_never().ok_or_else(|| {
                 self.group.members.iter_mut().for_each(|member| member.home = None);
-                *self.deadline = Instant::now() + self.driver.site.timeout();
+                *self.deadline = Instant::now() + self.driver.timeout();
                 Halt::Conflict
             });
         }
@@ -134,8 +134,9 @@ impl Attempt<'_> {
         let has_stalled = self.group.members.iter().any(|member| member.stalls > 0);
         let mut slow = self.partitions();
         slow.retain(|it| committer.contention.stalled.has(*it) || has_stalled && *it == home);
-        let Some(id) =
-            committer.next_transaction().filter(|_| !slow.is_empty() && self.driver.site.uses_protocol_3())
+        let Some(id) = committer
+            .next_transaction()
+            .filter(|_| !slow.is_empty() && committer.shared.state().uses_protocol_3())
         else {
             return Ok(());
         };

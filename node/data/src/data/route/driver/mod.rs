@@ -2,30 +2,28 @@
 //!
 //! [`plain`] is the entrance, contending [`work`] forms [`groups`], and [`execution`] repeats their attempts.
 //! An [`attempt`] evaluates the parts in a [`workspace`]. That takes keys, [`pages`] and answers of other
-//! nodes from its [`inputs`], which reach the cluster through a [`store`] and a [`site`]. An attempt runs
-//! [`locked`], after [`locking`] its keys, or [`lockless`] on old peers and other stores. Lua and RESP stay
-//! outside: they are behind the trait [`Body`]. Pieces on hot keys move to one node by [`delegation`].
+//! nodes from its [`inputs`], which reach the cluster through the driver's [`handle`]. An attempt runs
+//! [`locked`], after [`locking`] its keys. Lua and RESP stay outside: they are behind the trait [`Body`].
+//! Pieces on hot keys move to one node by [`delegation`].
 
 mod attempt;
 mod delegation;
 mod execution;
 mod groups;
+mod handle;
 mod inputs;
 mod locked;
 mod locking;
-mod lockless;
 mod pages;
 mod plain;
 mod reserving;
-mod site;
-mod store;
 #[cfg(test)]
 mod tests;
 mod work;
 mod workspace;
 
+pub use handle::Driver;
 pub(crate) use plain::request_path;
-pub use store::{Driver, Store};
 pub(super) use work::Piece;
 pub use work::{Body, Done, Output, Part, Presence, Work};
 pub use workspace::{Abort, SharedWorkspace, Workspace};

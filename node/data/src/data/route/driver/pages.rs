@@ -11,7 +11,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, page_key, tree_of};
 use indexmap::IndexMap;
 
-use super::store::PageList;
+use super::handle::PageList;
 use crate::id::Partition;
 use crate::kv::collection::Head;
 use crate::kv::{Entry, is_head};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use futures::future::{BoxFuture, join_all};
 
 use super::groups::Member;
-use super::store::Driver;
+use super::handle::Driver;
 use super::work::{Done, Ended, Part, Piece, Work};
 use super::workspace::Abort;
 use crate::data::cells::Cells;
@@ -40,24 +40,26 @@ impl Driver {
             && work.parts.iter().all(|part| matches!(part, Part::Message(_)))
         {
             let publish =
-                |part| if let Part::Message(it) = part { Some(self.store.publish(it)) } else { None };
+                |part| if let Part::Message(it) = part { Some(self.shared().publish(it)) } else { None };
             let receivers = join_all(work.parts.into_iter().filter_map(publish)).await;
             return Ok(Some(Done { receivers, ..Done::default() }));
         }
-        let committer =
-            self.site.committer().filter(|committer| committer.shared.view.load().state.uses_protocol_2());
-        if work.is_plain() && work.early_reads.is_empty() && (committer.is_none() || !work.spans_partitions())
-        {
+        let committer = &self.committer;
+        let has_queues = committer.shared.view.load().state.uses_protocol_2();
+        if work.is_plain() && work.early_reads.is_empty() && (!has_queues || !work.spans_partitions()) {
             let step = |part| if let Part::Step(step) = part { Some(step) } else { None };
             let steps = work.parts.into_iter().filter_map(step).collect();
             let transaction = Transaction { watched: work.watched, steps };
-            let outcomes = match committer.filter(|_| !is_short(transaction.keys().count())) {
-                Some(committer) => outcomes_of(self.submit_in_turn(committer, transaction).wait().await?)?,
-                None => self.submit(transaction).await?,
+            let outcomes = if has_queues && !is_short(transaction.keys().count()) {
+                outcomes_of(self.submit_in_turn(transaction).wait().await?)?
+            } else {
+                self.submit(transaction).await?
             };
             return Ok(outcomes.map(|outcomes| Done { outcomes, ..Done::default() }));
         }
-        let Some(committer) = committer else { return self.execute_locked(work).await };
+        if !has_queues {
+            return self.execute_locked(work).await;
+        }
         let _waiting = begin_queueing(committer).ok_or_else(full)?;
         if work.follows_runs {
             for run in committer.router.runs.queue_several(work.keys()) {
@@ -91,37 +93,29 @@ impl Driver {
 
     async fn order(&self, work: Arc<Work>, piece: Piece) -> Ended {
         check_step_count(work.parts.len())?;
-        if let Some(committer) = self.site.committer() {
-            committer.shared.await_time().await?;
-        }
+        self.shared().await_time().await?;
         let (member, ended) = Member::new(work, piece);
-        match self.site.committer() {
-            Some(committer) => self.enqueue(committer, member),
-            // Boxed, or each transaction that waits in a queue would hold the memory of an execution.
-            None => Box::pin(self.execute_on_bare_store(member)).await,
-        }
+        self.enqueue(member);
         ended.await.unwrap_or_else(|_| Err(abandoned().into()))
     }
 
     /// Queues a transaction of one partition. It gets a task, so that a stalled client keeps no permits.
-    fn submit_in_turn(&self, committer: &Arc<Committer>, transaction: Transaction) -> Ticket {
+    fn submit_in_turn(&self, transaction: Transaction) -> Ticket {
         let key = transaction.keys().next().cloned().unwrap_or_default();
         let operation = Operation { key, action: Action::Transaction(transaction) };
         let (sender, answer) = AnswerSender::new();
-        let store = Arc::clone(&self.store);
-        let queue = Arc::clone(committer);
-        committer.shared.host.spawn(async move {
-            sender.send(queue.in_turn(operation, |it| store.submit(it)).await);
+        let committer = Arc::clone(&self.committer);
+        self.shared().host.spawn(async move {
+            sender.send(committer.in_turn(operation, |it| committer.router.submit(it)).await);
         });
         Ticket::Waiting { answer, ordered: false }
     }
 
     /// Executes a transaction of steps alone: at its primary, if its keys are of one partition.
-    pub(super) async fn submit(&self, transaction: Transaction) -> Result<Option<Outcomes>, Failure> {
+    async fn submit(&self, transaction: Transaction) -> Result<Option<Outcomes>, Failure> {
         let Some(key) = transaction.keys().next().cloned() else { return Ok(Some(Vec::new())) };
-        outcomes_of(
-            self.store.submit(Operation { key, action: Action::Transaction(transaction) }).wait().await?,
-        )
+        let operation = Operation { key, action: Action::Transaction(transaction) };
+        outcomes_of(self.committer.router.submit(operation).wait().await?)
     }
 }
 
@@ -169,7 +163,6 @@ fn begin(committer: &Arc<Committer>, transaction: Transaction, arrival: Arrival)
 async fn execute(driver: &Driver, transaction: Transaction, arrival: Arrival) -> Answer {
     check_size(&transaction)?;
     let Transaction { watched, steps } = transaction;
-    // A group without locks sends its watched steps this way, and must not queue behind itself.
     let shows_versions =
         !watched.is_empty() || steps.iter().any(|step| matches!(step, Step::One(_)) && !step.is_call());
     let work =

@@ -39,7 +39,7 @@ pub(super) fn next_need(pool: &Pool, group: &Group, lacking: u64) -> Result<u64,
 impl Attempt<'_> {
     /// Reserves the memory that the earlier attempts have lacked, or that short values of its keys need.
     pub(super) async fn reserve_memory(&mut self, hold: &Hold) -> Result<(), Halt> {
-        let (pool, meter) = (&self.driver.pool, Arc::clone(&self.workspace.lock().inputs.meter));
+        let (pool, meter) = (&self.driver.shared().pool, Arc::clone(&self.workspace.lock().inputs.meter));
         let keys = self.keys.len() as u64;
         let read = keys.saturating_sub((hold.blind.len() + hold.deleted.len()) as u64);
         let unread = (read * pool.uncounted()).min(pool.size() / UNREAD_PARTS);

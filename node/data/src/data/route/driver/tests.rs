@@ -1,31 +1,24 @@
-//! Tests of the driver on a store in memory.
+//! Tests of the driver on a list whose primary is another node, with a slow disk.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use caskade_engine::slots::partition_of;
-use caskade_engine::spaces::page_key;
 use futures::future::BoxFuture;
 
-use super::groups::Member;
-use super::store::PageList;
-use super::{Driver, Part, Piece, Store, Work};
-use crate::channels::Message;
-use crate::exchange::Ticket;
-use crate::kv::collection::{Collection, Kind, PAGE_BYTES};
-use crate::kv::{
-    Action, At, Call, Entry, Failure, Function, Operation, Outcome, PageRequest, Reply, conclude_with,
-};
-
-/// Records whose pages take 20 ms each.
-struct SlowDisk(BTreeMap<Bytes, Entry>);
+use super::{Part, Work};
+use crate::cluster::protocol::PROTOCOL_MAX;
+use crate::data::Pair;
+use crate::kv::collection::Kind;
+use crate::kv::{Action, Call, Failure, Function, Operation, Outcome, PageRequest, Reply};
 
 /// Returns a command that counts the elements of a list one by one.
 fn functions(_name: &[u8]) -> Option<Function> {
     Some(|args, view| {
-        let list = view.open_or_create(&args[1], Kind::List)?;
+        let mut list = view.open_or_create(&args[1], Kind::List)?;
+        if args[0] == "fill" {
+            list.trees[0].fill((0..3000).map(|_| ([0; 0], [7; 1500])))?;
+            view.save(list, &[])?;
+            return Ok(Reply::Integer(3000));
+        }
         if args[0] == "preload" {
             list.trees[0].preload_ranks(&Vec::from_iter(0..list.trees[0].len()))?;
         }
@@ -33,48 +26,19 @@ fn functions(_name: &[u8]) -> Option<Function> {
     })
 }
 
-impl Store for SlowDisk {
-    fn submit(&self, operation: Operation) -> Ticket {
-        if let Action::Pages(request) = &operation.action
-            && let PageRequest::Read { id, numbers } = &**request
-        {
-            let keys = numbers
-                .iter()
-                .map(|number| Bytes::from(page_key(partition_of(&operation.key), *id, *number)));
-            return Ticket::Ready(Ok(Outcome::Pages(
-                keys.map(|key| (key.clone(), Some(self.0[&key].value.clone()))).collect(),
-            )));
-        }
-        let Action::Transaction(transaction) = &operation.action else { panic!("{operation:?}") };
-        let at = At { now_ms: 0, version: 2, value_bytes_max: 0, correction: crate::kv::Correction::NONE };
-        let concluded = conclude_with(functions, transaction, &at, |key| Ok(self.0.get(key).cloned()));
-        Ticket::Ready(concluded.map(|concluded| concluded.outcome))
+/// Lets a page take 20 ms, and bring no neighbours.
+fn slow_disk(operation: &mut Operation) -> BoxFuture<'static, Result<Duration, Failure>> {
+    let mut time = Duration::ZERO;
+    if let Action::Pages(request) = &mut operation.action
+        && let PageRequest::Near { bytes_max, .. } = &mut **request
+    {
+        (*bytes_max, time) = (0, Duration::from_millis(20));
     }
-
-    fn cluster_ms(&self) -> u64 {
-        0
-    }
-
-    fn publish(&self, _message: Message) -> BoxFuture<'_, u64> {
-        Box::pin(async { 0 })
-    }
-
-    fn page_at_hand(&self, _page: &Bytes) -> Option<Option<Bytes>> {
-        None
-    }
-
-    fn pages(
-        &self,
-        _owner: Bytes,
-        page: Bytes,
-        _bytes_max: u64,
-    ) -> BoxFuture<'static, Result<PageList, Failure>> {
-        let value = self.0.get(&page).map(|entry| entry.value.clone());
-        Box::pin(async move {
-            tokio::time::advance(Duration::from_millis(20)).await;
-            Ok(vec![(page, value)])
-        })
-    }
+    Box::pin(async move {
+        // A sleep would never end: paused time stands still while the evaluation has its thread.
+        tokio::time::advance(time).await;
+        Ok(Duration::ZERO)
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,19 +52,20 @@ async fn preloaded_pages_share_their_round_trips() {
 }
 
 async fn simulated_time_of(command: &'static str) -> Duration {
+    let pair = Pair::new(PROTOCOL_MAX, functions, 1 << 20, &["list"], slow_disk);
+    let call = |name: &'static str| Call {
+        args: vec![name.into(), "list".into()],
+        key_places: vec![1],
+        writes: name == "fill",
+        ..Call::default()
+    };
+    let counted = Outcome::Reply(Reply::Integer(3000));
+    let work = |name| Work::of(vec![Part::Step(call(name).into())]);
+    let filled = pair.far.driver().execute(work("fill")).await;
+    assert_eq!(filled.map(|done| done.map(|done| done.outcomes)), Ok(Some(vec![Ok(counted.clone())])));
     let began = tokio::time::Instant::now();
-    let (key, no_pages) = (Bytes::from("list"), BTreeMap::new());
-    let mut list = Collection::new(&key, Kind::List, &no_pages, PAGE_BYTES);
-    list.trees[0].fill((0..3000).map(|_| ([0; 0], [7; 1500]))).unwrap();
-    let records = list.finish(|| 1).into_iter().filter_map(|(key, new)| {
-        new.map(|new| (key, Entry { value: new.value, user_flags: new.user_flags, expiry_ms: 0, version: 1 }))
-    });
-    let driver = Driver::without_locks(Arc::new(SlowDisk(records.collect())), functions, 0);
-    let call = Call { args: vec![command.into(), key], key_places: vec![1], ..Call::default() };
-    let (member, ended) = Member::new(Arc::new(Work::of(vec![Part::Step(call.into())])), Piece::default());
-    driver.execute_on_bare_store(member).await;
-    let done = ended.await.unwrap().unwrap().unwrap();
-    assert_eq!(done.outcomes, [Ok(Outcome::Reply(Reply::Integer(3000)))]);
+    let ended = pair.near.driver().execute_locked(work(command)).await;
+    assert_eq!(ended.map(|done| done.map(|done| done.outcomes)), Ok(Some(vec![Ok(counted)])));
     began.elapsed()
 }
 

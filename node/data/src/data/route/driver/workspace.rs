@@ -12,10 +12,11 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::handle::Driver;
 use super::inputs::{Fetched, Inputs, Mode, of_read, void};
-use super::store::Driver;
 use crate::channels::Message;
 use crate::data::route::commit::two_phase::UNNUMBERED;
+use crate::data::route::forward::versions::check_step;
 use crate::exchange::abandoned;
 use crate::kv::{
     Action, ActionError, Answer, At, Draft, Entry, Failure, Newest, Operation, Outcome, SHORT_COST_MAX, Step,
@@ -53,7 +54,7 @@ pub type SharedWorkspace = Arc<Mutex<Workspace>>;
 pub struct Workspace {
     pub(super) inputs: Inputs,
     pub(super) draft: Draft,
-    /// Without locks: the steps that a primary has to repeat.
+    /// Of a run at once: the steps that a primary has to repeat.
     pub(super) replay: Option<Vec<Step>>,
     /// The messages of the present body.
     pub(super) messages: Vec<Message>,
@@ -103,9 +104,9 @@ impl Workspace {
     /// Begins an evaluation of all parts, at the present time.
     pub(super) fn begin(&mut self, origin: u128) {
         let driver = &self.inputs.driver;
-        self.draft = new_draft(driver, origin, driver.store.cluster_ms());
+        self.draft = new_draft(driver, origin, driver.shared().time.now_ms());
         self.replay = (origin == REPLAYED).then(Vec::new);
-        self.draft.divides_strings = driver.site.uses_protocol_3();
+        self.draft.divides_strings = driver.has_paged_strings();
         self.draft.originals = (origin != REPLAYED).then(Default::default);
         self.draft.expected = Some(self.inputs.expected.clone());
         self.draft.prepaid_bytes = self.prepaid_bytes;
@@ -176,7 +177,7 @@ impl Workspace {
         check_not_refused(&step, &result).map_err(|failure| self.fail(failure))?;
         if self.draft.changes() != changes {
             self.effects += 1;
-            self.record(|| step);
+            self.record(step);
         }
         let mut outcome = result?;
         outcome.renumber(&|version| if version < UNNUMBERED { version } else { 0 });
@@ -188,6 +189,8 @@ impl Workspace {
         self.check_running()?;
         let keys = step.few_keys();
         self.inputs.begin_step(&keys).map_err(|failure| self.fail(failure))?;
+        // After its guesses: a node without a committed state then waits for their primaries, and repeats it.
+        check_step(self.inputs.driver.shared(), step).map_err(|failure| self.fail(failure))?;
         for key in keys {
             if self.is_in_flushed(key) && !self.has_written(key) {
                 self.remove(key.clone());
@@ -207,7 +210,7 @@ impl Workspace {
     }
 
     fn apply(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, Failure> {
-        let shares_thread = self.inputs.mode != Mode::Thread && self.inputs.driver.site.has_threads();
+        let shares_thread = self.inputs.mode != Mode::Thread && self.inputs.driver.has_threads();
         let is_shared = self.is_shared() && self.inputs.mode == Mode::Thread;
         let budget_of_thread = if is_shared { SHORT_COST_MAX } else { u64::MAX };
         self.draft.set_budget(if shares_thread { TASK_COST } else { budget_of_thread });
@@ -243,16 +246,16 @@ impl Workspace {
     /// Returns the grant of a large reply that outlasts the transaction.
     #[doc(hidden)]
     pub fn count_reply(&self, bytes: usize) -> Option<Grant> {
-        let pool = &self.inputs.driver.pool;
+        let pool = &self.inputs.driver.shared().pool;
         (bytes as u64 > pool.uncounted()).then(|| pool.count(Share::Work, bytes as u64))
     }
 
-    /// Keeps a step for the primary, if that has to repeat it. Returns its place among the kept ones.
-    pub(super) fn record(&mut self, step: impl FnOnce() -> Step) -> Option<usize> {
-        let (steps, mut step) = (self.replay.as_mut()?, step());
-        step.fix_time(self.draft.now_ms());
-        steps.push(step);
-        Some(steps.len() - 1)
+    /// Keeps a step for the primary, if that has to repeat it.
+    fn record(&mut self, mut step: Step) {
+        if let Some(steps) = &mut self.replay {
+            step.fix_time(self.draft.now_ms());
+            steps.push(step);
+        }
     }
 
     fn remove(&mut self, key: Bytes) {
@@ -260,7 +263,7 @@ impl Workspace {
         // It reads no page and creates no bytes, so it cannot fail.
         drop(self.apply(&step));
         if self.draft.changes() != changes {
-            self.record(|| step);
+            self.record(step);
         }
     }
 
@@ -419,7 +422,7 @@ impl Workspace {
 
     /// Notes that the run has a thread of its own, on which it may wait for inputs.
     pub fn enter_thread(&mut self) {
-        if self.inputs.driver.site.has_threads() {
+        if self.inputs.driver.has_threads() {
             self.inputs.mode = Mode::Thread;
         }
     }
@@ -447,8 +450,8 @@ fn new_draft(driver: &Driver, origin: u128, now_ms: u64) -> Draft {
         At {
             now_ms,
             version: UNNUMBERED,
-            value_bytes_max: driver.value_bytes_max,
-            correction: driver.store.correction(),
+            value_bytes_max: driver.shared().limits.value_bytes_max,
+            correction: driver.shared().correction(),
         },
     )
 }

@@ -18,4 +18,4 @@ pub(super) mod reads;
 pub(super) mod router;
 pub(super) mod runs;
 pub(super) mod shared_calls;
-mod versions;
+pub(super) mod versions;

@@ -8,6 +8,7 @@ use caskade_engine::slots::is_reserved;
 use caskade_engine::spaces::is_internal;
 
 use crate::cluster::state::ClusterState;
+use crate::data::shared::Shared;
 use crate::kv::{Action, Failure, Operation, PageRequest, Step, is_head};
 use crate::mutation::{Mutation, planted};
 
@@ -71,6 +72,22 @@ pub(super) fn fit_to_protocol(state: &ClusterState, operation: &mut Operation) -
     }
     read_strings(&mut operation.action);
     if needs_protocol_2(operation) { Err(refusal(state)) } else { Ok(()) }
+}
+
+/// Checks a step of the driver, whose writes reach the primaries as records and pass no router.
+///
+/// # Errors
+/// A member may be unable to decode these records or their events.
+pub(in crate::data::route) fn check_step(shared: &Shared, step: &Step) -> Result<(), Failure> {
+    if !step_needs_it(step) || !step.writes() {
+        return Ok(());
+    }
+    let state = &shared.view.load().state;
+    if state.uses_protocol_2() || planted(Mutation::HeadUnderProtocol1) {
+        Ok(())
+    } else {
+        Err(refusal(state))
+    }
 }
 
 fn refusal(state: &ClusterState) -> Failure {

@@ -11,8 +11,7 @@ use bytes::Bytes;
 use super::item::impossible;
 use crate::data::cells::Reply;
 use crate::data::execute::Executed;
-use crate::data::route::commit::committer::Committer;
-use crate::data::route::driver::{Abort, Body, Driver, Output, Part, Presence, Store, Work};
+use crate::data::route::driver::{Abort, Body, Driver, Output, Part, Presence, Work};
 use crate::data::route::shape::as_command;
 use crate::data::route::way::{Command, Kind, Placement as _, starts_here};
 use crate::exchange::{AnswerSender, Ticket};
@@ -22,17 +21,13 @@ use crate::kv::{Operation, Outcome, is_long};
 /// The part of a node that executes the pipelines of its clients.
 pub struct Sequencer {
     pub(super) driver: Driver,
-    /// `None`: the store is no node, and the driver executes all commands.
-    pub(super) committer: Option<Arc<Committer>>,
-    /// Executes single commands, and may answer reads without a lease.
-    pub(super) store: Arc<dyn Store>,
     pub(super) host: Host,
 }
 
 impl Sequencer {
-    /// Creates it for the clients of a store.
-    pub fn new(driver: Driver, store: Arc<dyn Store>, host: Host) -> Arc<Self> {
-        Arc::new(Self { committer: driver.site.committer().cloned(), driver, store, host })
+    /// Creates it for the clients of a node.
+    pub fn new(driver: Driver, host: Host) -> Arc<Self> {
+        Arc::new(Self { driver, host })
     }
 
     /// Executes an operation on this node, if it ends at once or enters the log of the only copies. Its
@@ -40,7 +35,7 @@ impl Sequencer {
     /// `is_guarded`: that includes a write whose keys do not have the versions that it names.
     #[inline]
     pub fn try_here(&self, operation: &Operation, is_guarded: bool) -> Option<Ticket> {
-        let committer = self.committer.as_ref()?;
+        let committer = &self.driver.committer;
         let (partition, kind) = as_command(operation, |command| {
             starts_here(&command, &**committer).then_some((command.partitions[0], command.kind))
         })?;
@@ -81,18 +76,18 @@ impl Sequencer {
     pub fn tries_scripts_here(&self) -> bool {
         let script =
             Command { kind: Kind::Script, partitions: &[], key: None, is_call: false, is_long: false };
-        self.committer.as_ref().is_some_and(|committer| starts_here(&script, &**committer))
+        starts_here(&script, &*self.driver.committer)
     }
 
     /// Reads strings in their order, with one check of the lease, while this node has their values at hand
     /// and `take` accepts them. Returns their number. If that is 0, the values that `take` got may be stale.
     pub fn read_here(&self, keys: &[&[u8]], take: &mut dyn FnMut(Option<&[u8]>) -> bool) -> usize {
-        self.committer.as_ref().map_or(0, |committer| committer.router.cells.read_strings(keys, take))
+        self.driver.committer.router.cells.read_strings(keys, take)
     }
 
     /// Returns whether a command on a stored key would repeat a wait that has timed out in its pipeline.
     pub fn would_wait_again(&self, key: &Bytes) -> bool {
-        !self.driver.site.can_serve(&mut [key].into_iter())
+        !self.driver.can_serve([key])
     }
 
     /// Executes a body as a transaction of its own.
@@ -108,9 +103,8 @@ impl Sequencer {
 impl Driver {
     /// Waits until the writes in this node's log have ended. Returns `false` after the request time-out.
     pub(crate) async fn wait_for_log(&self) -> bool {
-        let Some(committer) = self.site.committer() else { return true };
         let (sender, appended) = tokio::sync::oneshot::channel();
-        committer.shared.engine.append(Vec::new(), move |result| drop(sender.send(result)));
-        tokio::time::timeout(self.site.timeout(), appended).await.is_ok()
+        self.shared().engine.append(Vec::new(), move |result| drop(sender.send(result)));
+        tokio::time::timeout(self.timeout(), appended).await.is_ok()
     }
 }

@@ -162,7 +162,7 @@ impl Running {
 
     /// Returns the next piece, of at most `size` commands.
     fn plan(&self, size: usize) -> (usize, Way) {
-        let Some(committer) = self.committer() else { return (size.min(self.items.len()), Way::Locked) };
+        let committer = self.committer();
         let plan = |size| next_piece(self.items.iter().take(size).map(Item::as_command), &**committer);
         match plan(size) {
             (count, Way::Locked) if count > self.flow.window() => plan(self.flow.window()),
@@ -170,8 +170,8 @@ impl Running {
         }
     }
 
-    fn committer(&self) -> Option<&Arc<Committer>> {
-        self.sequencer.committer.as_ref()
+    fn committer(&self) -> &Arc<Committer> {
+        &self.sequencer.driver.committer
     }
 
     /// Adds the tail to the commands, and ends the slice if there are none.
@@ -192,7 +192,7 @@ impl Running {
     }
 
     fn is_served(&self, item: &Item) -> bool {
-        self.sequencer.driver.site.can_serve(&mut item.keys())
+        self.sequencer.driver.can_serve(item.keys())
     }
 
     /// Ends the commands on keys without a primary, or `all`, so that their time-outs do not add up.
@@ -235,7 +235,7 @@ impl Running {
             }
             What::Steps(mut steps) => {
                 let taken = std::mem::take(&mut steps.steps);
-                let ticket = self.sequencer.store.submit(steps.operation(taken));
+                let ticket = self.committer().reader.submit(steps.operation(taken));
                 if item.kind == Kind::Write && planted(Mutation::ReadsStartEarly) && self.reads_next() {
                     self.sequencer.host.spawn(async move { steps.end(ticket.wait().await) });
                     return Ok(());
@@ -267,9 +267,8 @@ impl Running {
     /// Executes the first `count` commands, which only read, or as many as find their keys unchanged. Sets
     /// the `size` of the next piece if they are fewer.
     async fn read(&mut self, count: usize, size: &mut usize) -> Result<(), Abort> {
-        let committer = self.sequencer.committer.as_ref().ok_or_else(impossible)?;
-        let answers =
-            committer.reader.read_validated(&self.items.make_contiguous()[..count], self.bytes_max).await?;
+        let reader = &self.sequencer.driver.committer.reader;
+        let answers = reader.read_validated(&self.items.make_contiguous()[..count], self.bytes_max).await?;
         if answers.len() < count {
             *size = (2 * answers.len()).max(1);
         }
@@ -291,19 +290,15 @@ impl Running {
         }
         let steps = all.len();
         let operation = Arc::new(as_one(all));
-        let sequencer = &*self.sequencer;
-        let answer = match &sequencer.committer {
-            Some(it) if way == Way::KeyQueue && is_short(steps) => {
-                it.router.submit_in_run(Arc::clone(&operation)).wait().await
-            }
-            Some(it) => {
-                let start = |operation| match way {
-                    Way::KeyQueue => it.router.submit_in_run(Arc::new(operation)),
-                    _ => sequencer.store.submit(operation),
-                };
-                Box::pin(it.in_turn((*operation).clone(), start)).await
-            }
-            None => sequencer.store.submit((*operation).clone()).wait().await,
+        let committer = self.committer();
+        let answer = if way == Way::KeyQueue && is_short(steps) {
+            committer.router.submit_in_run(Arc::clone(&operation)).wait().await
+        } else {
+            let start = |operation| match way {
+                Way::KeyQueue => committer.router.submit_in_run(Arc::new(operation)),
+                _ => committer.reader.submit(operation),
+            };
+            Box::pin(committer.in_turn((*operation).clone(), start)).await
         };
         if let Ok(Outcome::Transaction(Some(outcomes))) = answer {
             self.answer(Done { outcomes, ..Done::default() }, Vec::new());
@@ -381,8 +376,7 @@ impl Running {
     /// Returns the places of those reads among the first `count` commands that need no lock.
     fn unlocked_reads(&self, count: usize) -> Vec<usize> {
         let piece = || self.items.iter().take(count);
-        let can_hide =
-            self.committer().is_some_and(|committer| committer.shared.view.load().state.uses_protocol_4());
+        let can_hide = self.committer().shared.view.load().state.uses_protocol_4();
         if !can_hide || piece().all(|item| item.kind != Kind::Read) {
             return Vec::new();
         }
@@ -404,11 +398,11 @@ impl Running {
 
     /// Executes the reads at these places. If any fails, the piece is halved until that one leads it.
     async fn read_early(&mut self, places: &[usize]) -> Result<Unchecked, Abort> {
-        let Some(committer) = self.sequencer.committer.as_ref().filter(|_| !places.is_empty()) else {
+        if places.is_empty() {
             return Ok(Unchecked::default());
-        };
+        }
         let items = Vec::from_iter(places.iter().map(|place| &self.items[*place]));
-        match committer.reader.read_early(&items, self.bytes_max).await {
+        match self.committer().reader.read_early(&items, self.bytes_max).await {
             Ok(read) if read.answers.len() == places.len() => Ok(read),
             // A time-out would be repeated for each half.
             Err(failure) if stops_pipeline(&failure) && items.iter().all(|item| self.is_served(item)) => {

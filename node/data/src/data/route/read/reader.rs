@@ -1,6 +1,7 @@
 //! The owner of the reads that are more than one operation at a primary: [`Reader`].
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use tokio::sync::oneshot;
 
@@ -20,6 +21,8 @@ type Rounds = Outbox<(NodeId, bool), Looks, oneshot::Sender<Vec<Seen>>>;
 pub(crate) struct Reader {
     pub(in crate::data::route) shared: Arc<Shared>,
     pub(crate) router: Arc<Router>,
+    /// The setting `pair_stale_reads`.
+    pub(crate) is_stale_in_pair: AtomicBool,
     /// A primary answers at once, so no round waits for another one of its call.
     rounds: Arc<Rounds>,
 }
@@ -49,7 +52,12 @@ impl Reader {
                 },
             );
         });
-        Arc::new(Self { shared: Arc::clone(&router.shared), router: Arc::clone(router), rounds })
+        Arc::new(Self {
+            shared: Arc::clone(&router.shared),
+            router: Arc::clone(router),
+            is_stale_in_pair: AtomicBool::new(false),
+            rounds,
+        })
     }
 
     /// Starts a round at another node. Returns the answers to the first looks, unless the call fails.

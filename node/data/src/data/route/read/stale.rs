@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use caskade_engine::cold::Loaded;
@@ -24,6 +25,22 @@ use crate::pool::{Meter, Part, Share};
 type Read<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Record>, ReadError>;
 
 impl Reader {
+    /// Returns whether all connections allow stale answers now.
+    #[inline]
+    pub(crate) fn reads_stale(&self) -> bool {
+        self.is_stale_in_pair.load(Ordering::Relaxed) && self.is_alone_in_pair()
+    }
+
+    fn is_alone_in_pair(&self) -> bool {
+        !self.shared.lease.is_held() && self.shared.view.load().state.data_members() <= 2
+    }
+
+    /// Starts an operation of a client that has not asked for stale answers.
+    #[inline]
+    pub(crate) fn submit(self: &Arc<Self>, operation: Operation) -> Ticket {
+        if self.reads_stale() { self.submit_stale(operation) } else { self.router.submit(operation) }
+    }
+
     /// Starts an operation as the router does, but answers reads from this node's own copy while it has
     /// no lease.
     pub(crate) fn submit_stale(self: &Arc<Self>, operation: Operation) -> Ticket {

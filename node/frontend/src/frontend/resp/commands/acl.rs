@@ -114,14 +114,14 @@ async fn change_shared<T>(
         let text = draft.text();
         let is_added = |command: &&str| has_rule_for(&text, command) && !has_rule_for(&present.text, command);
         if let Some(command) = of_protocol_2().find(is_added)
-            && server.keyspace.status().protocol == 1
+            && server.node.status().protocol == 1
         {
             return Err(error(format!(
                 "nodes of peer protocol 1 cannot read a rule that names '{command}'; no user was changed; \
                  name a category, or finish the upgrade first"
             )));
         }
-        let is_early = |first: u8| (1..first.into()).contains(&server.keyspace.status().protocol);
+        let is_early = |first: u8| (1..first.into()).contains(&server.node.status().protocol);
         if let Some((command, first)) =
             LATER_COMMANDS.into_iter().find(|(command, first)| is_added(command) && is_early(*first))
         {
@@ -143,7 +143,7 @@ async fn change_shared<T>(
     };
     let done = server.change_document(DocumentName::Users, edit).await?;
     // The next command of this client finds the change, too.
-    let written = server.keyspace.document(DocumentName::Users);
+    let written = server.node.document(DocumentName::Users);
     access.adopt(written.since, &written.text).map_err(error)?;
     Ok(done)
 }

@@ -88,20 +88,19 @@ fn admit(
     }
     let mut of_channels = command.keys.channels_of(args).map(|index| slot_of(args.get(index)));
     if let Some(first) = of_channels.next()
-        && context.server.keyspace.redirects()
+        && context.server.redirects()
         && of_channels.any(|slot| slot != first)
     {
         return Err(cross_slot());
     }
-    let Some(first) = keys().next() else { return Ok(command) };
-    let keyspace = &context.server.keyspace;
+    let Some(first) = keys().next().filter(|_| context.server.redirects()) else { return Ok(command) };
     // Clients that are redirected expect the rules of Redis Cluster. CASK.LOAD has its own.
     let group = if command.has(flags::BY_PARTITION) { partition_of } else { slot_of };
-    if keyspace.redirects() && keys().skip(1).any(|key| group(key) != group(first)) {
+    if keys().skip(1).any(|key| group(key) != group(first)) {
         return Err(cross_slot());
     }
     let readonly = context.client.readonly && !command.writes();
-    match keyspace.elsewhere(first, readonly, context.client.local) {
+    match context.server.node.elsewhere(first, readonly, context.client.local) {
         Some(place) => Err(format!("MOVED {} {}", slot_of(first), place.in_redis_form()).into()),
         None => Ok(command),
     }

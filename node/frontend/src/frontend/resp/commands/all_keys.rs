@@ -36,11 +36,11 @@ pub(super) fn concerns(command: &Command) -> bool {
 
 /// Returns the walk over all keys of the selected database.
 fn walk_of(context: &Context<'_>) -> Walk {
-    let (keyspace, limits) = (context.server.keyspace.clone(), &context.server.front_end.limits);
+    let (plane, limits) = (context.server.plane.clone(), &context.server.front_end.limits);
     let listing = Listing { namespace: context.client.database.namespace(), type_flags: None };
     let (bytes_max, pool) = (limits.message_bytes_max(), limits.pool.clone());
     let has_locks = context.within.is_some();
-    Walk { reach: keyspace.reach(), keyspace, listing, pattern: None, bytes_max, pool, has_locks }
+    Walk { reach: context.server.reach(), plane, listing, pattern: None, bytes_max, pool, has_locks }
 }
 
 /// `DBSIZE`
@@ -100,7 +100,7 @@ pub(super) fn scan(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             let page = async move {
                 let mut page = walk.clone().page(cursor, count).await?;
                 if page.next == 0 {
-                    page.next = mark.after_end(&*walk.keyspace, number, cursor);
+                    page.next = mark.after_end(&walk.plane, number, cursor);
                 }
                 Ok(page)
             };
@@ -153,7 +153,7 @@ fn remove_keys(context: &Context<'_>, args: Args<'_>, namespace: Option<Namespac
     if !(args.len() == 1 || is("async") || is("sync")) {
         return Err(syntax_error());
     }
-    let keyspace = context.server.keyspace.clone();
+    let node = context.server.node.clone();
     let kept = match context.within {
         Some(Within::Transaction(collected)) => collected.lock().add_flush(namespace.map(|it| it.stored)),
         _ => Default::default(),
@@ -161,8 +161,8 @@ fn remove_keys(context: &Context<'_>, args: Args<'_>, namespace: Option<Namespac
     let flushed = async move {
         let kept = kept.get_or_init(HashSet::new);
         let flushed = match namespace {
-            Some(namespace) => flush_database(keyspace.as_ref(), namespace.stored, kept).await,
-            None => flush(keyspace.as_ref(), kept).await,
+            Some(namespace) => flush_database(node.as_ref(), namespace.stored, kept).await,
+            None => flush(node.as_ref(), kept).await,
         };
         flushed.map_err(|failure| {
             if failure.is_no_replicas() {

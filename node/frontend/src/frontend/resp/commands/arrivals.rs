@@ -86,11 +86,13 @@ impl Arrivals {
 /// Notes that a host is about to be referred to these other nodes, and finds out whether it is stranded.
 pub(super) async fn check(
     arrivals: &Arrivals,
-    front_ends: Option<&FrontEnds>,
+    front_ends: &FrontEnds,
     host: IpAddr,
     nodes: BTreeSet<NodeId>,
 ) {
-    let Some(front_ends) = front_ends.filter(|_| !nodes.is_empty()) else { return };
+    if nodes.is_empty() {
+        return;
+    }
     let Some(earlier) = arrivals.refer(host, nodes) else { return };
     loop {
         let age = instant().saturating_duration_since(earlier.at);

@@ -54,7 +54,7 @@ pub(super) fn run(command: &Command, context: &mut Context<'_>, args: Args<'_>) 
         let user = context.client.session.user();
         let (name, shown) = (escape::line(&user.name), shown(command.name, args, context.server.access()));
         let message = format!("user {name} at {} sent {shown}", context.client.peer);
-        context.server.keyspace.note_admin(message);
+        context.server.node.note_admin(message);
     }
     if context.client.database.is_plain() {
         return command.run(context, args);

@@ -18,7 +18,7 @@ pub(super) fn backup(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let given = match args.len() {
         1 => {
-            context.to.integer(number(context.server.keyspace.document(DocumentName::LastBackup).number()));
+            context.to.integer(number(context.server.node.document(DocumentName::LastBackup).number()));
             return Ok(Reply::Written);
         }
         2 => u64::try_from(integer(args.get(1))?).map_err(|_| "ERR a time must not be negative")?,

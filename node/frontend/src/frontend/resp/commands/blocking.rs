@@ -41,8 +41,7 @@ pub(super) fn run(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let command = context.table.find(args).ok_or_else(|| unknown_command(args))?;
     let call = command.call_of(args);
     // As in Redis, no command waits within a transaction or a script.
-    let may_wait = context.within.is_none() && context.server.keyspace.blocking().is_some();
-    Ok(match Plan::of(&call).filter(|_| may_wait) {
+    Ok(match Plan::of(&call).filter(|_| context.within.is_none()) {
         Some(plan) => {
             let (id, session) = (context.client.id, context.client.session.clone());
             begin(context, call, plan, Asker { id, session, command, args: args.to_owned() })
@@ -126,8 +125,8 @@ impl Task {
     async fn run(&mut self) -> Result<Ended, Refusal> {
         let timeout = Some(self.plan.timeout_ms).filter(|ms| *ms > 0).map(Duration::from_millis);
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let (server, since_ms) = (Arc::clone(&self.server), self.server.keyspace.cluster_ms());
-        let blocking = server.keyspace.blocking().ok_or("ERR this server cannot wait")?;
+        let (server, since_ms) = (Arc::clone(&self.server), self.server.plane.cluster_ms());
+        let blocking = server.plane.blocking();
         self.enter_database().await?;
         if let Some(call) = self.plan.last_ids(&self.call) {
             match self.submit(blocking, call).await {
@@ -182,8 +181,8 @@ impl Task {
                 () = self.until_claimable(blocking) => None,
             };
             // The client may have lost its rights while this node was cut off.
-            if !self.server.keyspace.is_current()
-                && let Err(failure) = self.server.keyspace.wait_current(false).await
+            if !self.server.node.is_current()
+                && let Err(failure) = self.server.node.wait_current(false).await
             {
                 return Some(Ended::Refused(failure.into()));
             }
@@ -233,7 +232,7 @@ impl Task {
             // A write would wait out a failover, and then take an element although its client has left. Reads
             // wait in its place.
             if self.is_final() {
-                let reads = self.call.keys().map(|key| self.server.keyspace.submit(inspect(key)));
+                let reads = self.call.keys().map(|key| self.server.plane.submit(inspect(key)));
                 for read in Vec::from_iter(reads) {
                     if let Err(failure) = read.wait().await {
                         return Some(Ended::Refused(failure.into()));
@@ -243,7 +242,7 @@ impl Task {
             return self.execute(blocking, self.call.clone()).await;
         }
         // Reads find the keys that exist in one round trip, and lock nothing.
-        let tickets: Vec<_> = keys.iter().map(|key| self.server.keyspace.submit(inspect(key))).collect();
+        let tickets: Vec<_> = keys.iter().map(|key| self.server.plane.submit(inspect(key))).collect();
         for (key, ticket) in keys.iter().zip(tickets) {
             match ticket.wait().await {
                 Ok(Outcome::Meta(Some(meta)))
@@ -296,7 +295,7 @@ impl Task {
         let key = call.keys().next().cloned().unwrap_or_default();
         let operation = Operation { key, action: Action::Transaction(Transaction::of(call.into())) };
         let Some(undo) = self.plan.undo.filter(|_| self.server.return_elements) else {
-            return of_only_step(self.server.keyspace.submit(operation).wait().await);
+            return of_only_step(self.server.plane.submit(operation).wait().await);
         };
         let (answer, delivery) = blocking.pop(operation, undo.into()).await;
         *self.blocked.delivery.lock() = delivery;

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use super::context::{Context, Handled, later};
 use super::errors::{integer, syntax_error, wrong_arity};
 use crate::api::{Task, TaskOrder};
-use crate::frontend::keyspace::AdminRequest;
+use crate::frontend::node::AdminRequest;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 
@@ -191,9 +191,8 @@ fn words(args: Args<'_>) -> Vec<String> {
 }
 
 fn ask(context: &mut Context<'_>, request: AdminRequest) -> Handled {
-    let (keyspace, local) = (context.server.keyspace.clone(), context.client.local);
-    let answer = async move {
-        keyspace.admin(request, local).await.map_err(|text| Refusal::from(format!("ERR {text}")))
-    };
+    let (node, local) = (context.server.node.clone(), context.client.local);
+    let answer =
+        async move { node.admin(request, local).await.map_err(|text| Refusal::from(format!("ERR {text}"))) };
     later(context, answer, |json, to| to.bulk(json.as_bytes()))
 }

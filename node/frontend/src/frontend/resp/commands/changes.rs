@@ -102,20 +102,24 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         query.wait_ms = 0;
     }
     let readonly = context.client.readonly && query.wait_ms == 0;
-    let (keyspace, mut room) = (context.server.keyspace.clone(), context.room());
+    let (plane, mut room) = (context.server.plane.clone(), context.room());
     let found = async move {
-        let mut found = keyspace.changes(query, readonly).await.map_err(Refusal::from)?;
+        let of_copy = if readonly { plane.walker().changes_of_copy(query).await? } else { None };
+        let mut found = match of_copy {
+            Some(found) => found,
+            None => plane.changes(query).await?,
+        };
         if !knows_pages {
-            super::whole::of_feed(keyspace.as_ref(), &mut found).await?;
+            super::whole::of_feed(&plane, &mut found).await?;
         }
         // They may be those of a string. A collection shows by its head.
         found.records.retain(|record| knows_types || tree_of(&record.key).is_none());
         if !knows_types && found.records.iter().any(needs_types) {
             return Err(NEEDS_TYPES.into());
         }
-        let correction = keyspace.correction();
+        let correction = plane.correction();
         to_unix_time(&mut found.records, correction);
-        Ok::<_, Refusal>((found, correction.to_unix_ms(keyspace.cluster_ms())))
+        Ok::<_, Refusal>((found, correction.to_unix_ms(plane.cluster_ms())))
     };
     if wants_sums {
         let found = async move { found.await.map(|(found, now_ms)| (sum(&found, now_ms), found)) };
@@ -145,8 +149,8 @@ fn ahead(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if BTreeSet::from_iter(asked.iter().map(|(partition, _)| partition)).len() < asked.len() {
         return Err("ERR CASK.CHANGES AHEAD takes each partition once".into());
     }
-    let keyspace = context.server.keyspace.clone();
-    later(context, async move { Ok(keyspace.next_round(asked).await) }, |portions, to| {
+    let plane = context.server.plane.clone();
+    later(context, async move { Ok(plane.walker().next_round(asked).await) }, |portions, to| {
         let Some(portions) = portions else { return to.null() };
         to.array(portions.len());
         for Portion { changes, newest, records } in portions {
@@ -163,10 +167,9 @@ fn version(text: &[u8]) -> Result<u64, Refusal> {
 
 /// Rejects a reader that knows only strings of database 0, if this node's copy of a partition shows more.
 pub(super) fn check_strings_only(context: &Context<'_>, partition: Partition) -> Result<(), Refusal> {
-    let keyspace = &context.server.keyspace;
     // After a swap, the plain keys are those of another database.
     let is_swapped = context.server.directory.present().namespace(0).stored != 0;
-    if is_swapped || keyspace.look_back().is_some_and(|look_back| look_back.has_types(partition)) {
+    if is_swapped || context.server.plane.look_back().has_types(partition) {
         return Err(NEEDS_TYPES.into());
     }
     Ok(())

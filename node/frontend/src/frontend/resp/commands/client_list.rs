@@ -74,7 +74,7 @@ pub(super) fn info(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
 pub(super) fn list(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     context.client.show();
     let (server, own) = (Arc::clone(context.server), selection::lines(context.server, args)?);
-    let of_others = !server.keyspace.redirects() && !TOOLS.contains(&context.client.library.as_str());
+    let of_others = !server.redirects() && !TOOLS.contains(&context.client.library.as_str());
     let words = of_others.then(|| words_of(args));
     let text = async move {
         let others = OptionFuture::from(words.map(|words| other_nodes::clients(&server, words))).await;
@@ -120,7 +120,7 @@ fn with_other_nodes(
 ) -> Handled {
     // If the client kills its own connection, the reply is still written before it closes.
     let end = if own.has_sender { Reply::Close } else { Reply::Written };
-    if !own.concerns_others || context.server.keyspace.redirects() {
+    if !own.concerns_others || context.server.redirects() {
         return write(own.count, &mut context.to).map(|()| end);
     }
     let (server, words, protocol) = (Arc::clone(context.server), words_of(args), context.to.protocol);

@@ -10,15 +10,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use caskade_engine::slots::{SLOTS, slot_of};
+use caskade_engine::slots::{PARTITIONS, SLOTS, slot_of};
 
 use super::command::run_subcommand;
 use super::context::{Context, Handled, Reply, later};
 use super::databases;
 use super::errors::{integer, syntax_error};
-use crate::data::Listing;
+use crate::data::{Listing, Plane};
 use crate::databases::Namespace;
-use crate::frontend::keyspace::{ClientPlace, ClusterSlots, Keyspace, SlotNode, SlotRange};
+use crate::frontend::node::{ClientPlace, ClusterSlots, SlotNode, SlotRange};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
@@ -59,7 +59,7 @@ pub(super) fn for_tools(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 /// Runs the subcommands that report the node's view of its cluster.
 pub(super) fn cluster(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let topology = context.server.keyspace.cluster_slots(context.client.local);
+    let topology = context.server.node.cluster_slots(context.client.local);
     let to = &mut context.to;
     match args.get(1).to_ascii_lowercase().as_slice() {
         b"keyslot" => to.integer(slot_of(args.get(2)).into()),
@@ -75,7 +75,7 @@ pub(super) fn cluster(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 /// `CLUSTER REPLICAS node-id`
 pub(super) fn replicas(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let nodes = context.server.keyspace.cluster_slots(None).nodes;
+    let nodes = context.server.node.cluster_slots(None).nodes;
     if !nodes.iter().any(|node| redis_id(node.id).as_bytes() == args.get(2)) {
         return Err(format!("ERR Unknown node {}", String::from_utf8_lossy(args.get(2))).into());
     }
@@ -89,11 +89,11 @@ fn slot(text: &[u8]) -> Result<u16, Refusal> {
 }
 
 pub(super) fn count_keys_in_slot(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let (slot, keyspace) = (slot(args.get(2))?, context.server.keyspace.clone());
+    let (slot, plane) = (slot(args.get(2))?, context.server.plane.clone());
     let namespace = databases::present(context)?;
     let count = async move {
         let mut count = 0;
-        walk(keyspace.as_ref(), namespace, slot, |_| {
+        walk(&plane, namespace, slot, |_| {
             count += 1;
             true
         })
@@ -108,11 +108,11 @@ pub(super) fn keys_in_slot(context: &mut Context<'_>, args: Args<'_>) -> Handled
     let (slot, count) = (integer(args.get(2))?, integer(args.get(3))?);
     let slot = u16::try_from(slot).ok().filter(|slot| *slot < SLOTS).ok_or_else(invalid)?;
     let count = usize::try_from(count).map_err(|_| invalid())?.min(KEYS_MAX);
-    let keyspace = context.server.keyspace.clone();
+    let plane = context.server.plane.clone();
     let namespace = databases::present(context)?;
     let keys = async move {
         let mut keys = Vec::new();
-        walk(keyspace.as_ref(), namespace, slot, |key| {
+        walk(&plane, namespace, slot, |key| {
             if keys.len() < count {
                 keys.push(key);
             }
@@ -130,15 +130,16 @@ pub(super) fn keys_in_slot(context: &mut Context<'_>, args: Args<'_>) -> Handled
 /// Passes the keys of a slot to `take` until it returns `false`. A key that changes during the walk may be
 /// passed twice.
 async fn walk(
-    keyspace: &dyn Keyspace,
+    plane: &Plane,
     namespace: Namespace,
     slot: u16,
     mut take: impl FnMut(Bytes) -> bool + Send,
 ) -> Result<(), Refusal> {
-    let (mut cursor, end) = if namespace.is_together { (0, u64::MAX) } else { keyspace.walk_of_slot(slot) };
+    let partition = slot / (SLOTS / PARTITIONS);
+    let (mut cursor, end) = if namespace.is_together { (0, u64::MAX) } else { Plane::cursors_of(partition) };
     let listing = Listing { namespace, type_flags: None };
     loop {
-        let page = keyspace.scan_of(listing, cursor, WALK_STEP).await.map_err(Refusal::from)?;
+        let page = plane.walker().scan_of(listing, cursor, WALK_STEP).await.map_err(Refusal::from)?;
         for key in page.keys.iter().filter_map(|key| namespace.name_of(key)) {
             if slot_of(&key) == slot && !take(key) {
                 return Ok(());

@@ -14,7 +14,6 @@ use super::other_nodes::{self, EVENTS};
 use super::parameter::{AUTO, Parameter, Target};
 use super::sources::{refresh, share};
 use crate::config::{Setting, check_change};
-use crate::data::Capacity;
 use crate::documents::MIN_REPLICAS;
 use crate::frontend::capacity::limit_of;
 use crate::frontend::resp::parser::{Args, OwnedArgs};
@@ -32,7 +31,7 @@ const FIXED: [(&str, &str); 4] =
 
 /// Returns the parameters that CONFIG SET cannot change, with their values for the clients of a database.
 fn fixed(server: &ServerState, database: u16) -> Vec<(String, String)> {
-    let limit = limit_of(server.keyspace.as_ref(), database);
+    let limit = limit_of(&server.plane, database);
     let bytes = limit.limit_bytes.to_string();
     let varying = [
         ("appendfsync", appendfsync(server.front_end.configured.borrow().node.sync)),
@@ -70,7 +69,7 @@ pub(super) fn all(server: &ServerState, database: u16) -> Vec<(String, String)> 
     drop(tuned);
     all.extend(server.thresholds.all());
     all.push(("proto-max-bulk-len".to_owned(), server.front_end.limits.value_bytes_max.to_string()));
-    let settings = server.keyspace.settings();
+    let settings = server.node.settings();
     if let Some((host, port)) = listens_on(&settings) {
         all.extend([("bind".to_owned(), host.to_owned()), ("port".to_owned(), port.to_owned())]);
     }
@@ -84,7 +83,7 @@ pub(super) fn get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     // Programs for Redis expect a number under this name.
     if let Some((_, value)) = settings.iter_mut().find(|(name, value)| name == MIN_REPLICAS && value == AUTO)
     {
-        *value = context.server.keyspace.status().min_replicas_auto.to_string();
+        *value = context.server.node.status().min_replicas_auto.to_string();
     }
     context.to.map(settings.len());
     for (name, value) in settings {
@@ -199,7 +198,7 @@ pub(super) fn failed(name: &str, why: &str) -> Refusal {
 }
 
 pub(super) fn reset_stat(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
-    context.server.front_end.stats.reset(context.server.keyspace.expired_keys());
-    context.server.keyspace.capacity().into_iter().for_each(Capacity::reset_evicted_keys);
+    context.server.front_end.stats.reset(context.server.plane.expired_keys());
+    context.server.plane.capacity().reset_evicted_keys();
     context.ok()
 }

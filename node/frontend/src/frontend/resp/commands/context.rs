@@ -10,9 +10,8 @@ use super::bodies::{self, Compute, Computed, encoded};
 use super::collected::Collected;
 use super::command::CommandTable;
 use super::untouched;
-use crate::data::{InFlight, Workspace};
+use crate::data::{InFlight, Plane, Workspace};
 use crate::exchange::Ticket;
-use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::following;
 use crate::frontend::resp::client::Client;
 use crate::frontend::resp::encoder::Encoder;
@@ -92,7 +91,7 @@ impl Context<'_> {
             return within.add(Step::One(operation));
         }
         if self.client.follows_writes {
-            return self.server.keyspace.submit(following(operation));
+            return self.server.plane.submit(following(operation));
         }
         self.start(operation)
     }
@@ -106,7 +105,7 @@ impl Context<'_> {
         if !order.is_pipelined
             || planted(Mutation::TrustKeyOrder) && order.slice.is_empty() && operation.action.writes()
         {
-            return submit_for(self.client.readonly, self.server.keyspace.as_ref(), operation);
+            return submit_for(self.client.readonly, &self.server.plane, operation);
         }
         // It must see all that precedes the connection's writes in the log.
         let follows = order.in_flight == InFlight::Logged && operation.action.reads_one_key();
@@ -135,7 +134,7 @@ impl Context<'_> {
             return Reply::One(self.submit_step(call.into()), shape);
         }
         // Without keys it has no primary. Mostly its arguments are wrong, and the function has the error.
-        let (now_ms, correction) = (self.server.keyspace.cluster_ms(), self.server.keyspace.correction());
+        let (now_ms, correction) = (self.server.plane.cluster_ms(), self.server.plane.correction());
         let at = At { now_ms, version: 0, value_bytes_max: 0, correction };
         let concluded =
             conclude_with(caskade_commands::function, &Transaction::of(call.into()), &at, |_| Ok(None));
@@ -171,8 +170,8 @@ impl Context<'_> {
 }
 
 /// Starts an operation; `readonly`: the client has sent READONLY.
-pub(super) fn submit_for(readonly: bool, keyspace: &dyn Keyspace, operation: Operation) -> Ticket {
-    if readonly { keyspace.submit_stale(operation) } else { keyspace.submit(operation) }
+pub(super) fn submit_for(readonly: bool, plane: &Plane, operation: Operation) -> Ticket {
+    if readonly { plane.submit_stale(operation) } else { plane.submit(operation) }
 }
 
 /// Result of a command's handler.

@@ -16,9 +16,9 @@ use super::context::{Context, Handled, Reply, later};
 use super::errors::{integer, syntax_error};
 use crate::api::capacity::read_limit;
 use crate::api::databases::Databases;
-use crate::data::{Limit, Numberings};
+use crate::data::Limit;
 use crate::databases::{DirectoryUser, KeyError, Namespace, Numbering, name_of};
-use crate::frontend::capacity::{limits, set_limit};
+use crate::frontend::capacity::set_limit;
 use crate::frontend::databases::continuity::Mark;
 use crate::frontend::databases::moves::{self, Bar};
 use crate::frontend::databases::{Change, ChangeError, Selected, change};
@@ -104,7 +104,7 @@ pub(super) fn to_scan(context: &Context<'_>) -> Result<(Namespace, Mark), Refusa
     let numbering = context.server.directory.present();
     check(&context.client.database, &numbering)?;
     let number = context.client.database.number();
-    Ok((numbering.namespace(number), Mark::of(&*context.server.keyspace, &numbering, number)))
+    Ok((numbering.namespace(number), Mark::of(&context.server.plane, &numbering, number)))
 }
 
 fn check(selected: &Selected, numbering: &Numbering) -> Result<(), Refusal> {
@@ -220,8 +220,7 @@ fn number(server: &ServerState, text: &[u8]) -> Result<u16, Refusal> {
 
 /// Checks that the cluster has other databases than 0.
 fn check_offered(server: &ServerState) -> Result<(), Refusal> {
-    let offered = server.keyspace.numberings().map_or(Ok(()), Numberings::check_offered);
-    offered.map_err(|why| format!("ERR {why}").into())
+    server.plane.numberings().check_offered().map_err(|why| format!("ERR {why}").into())
 }
 
 /// Returns the stored key of the same name as `key` in another database.
@@ -314,11 +313,11 @@ pub(super) fn databases(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         1 => {
             let mut databases = context.server.directory.present().databases.clone();
             databases.count = context.server.databases;
-            let correction = context.server.keyspace.correction();
+            let correction = context.server.plane.correction();
             databases.times_ms().for_each(|time_ms| *time_ms = correction.to_unix_ms(*time_ms));
             serde_json::to_string(&databases)
         }
-        2 if is("limits") => serde_json::to_string(&limits(context.server.keyspace.as_ref())),
+        2 if is("limits") => serde_json::to_string(&context.server.plane.capacity().limits()),
         3 if is("together") || is("spread") => {
             let number = number(context.server, args.get(2))?;
             return renumber(context, Change::Place { number, is_together: is("together") });
@@ -332,14 +331,14 @@ pub(super) fn databases(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 /// `CASK.DATABASES MOVE db spare | PAUSE pass | SWITCH pass versions | END pass`
 fn step_of_move(context: &Context<'_>, args: Args<'_>) -> Handled {
-    let keyspace = context.server.keyspace.clone();
+    let node = context.server.node.clone();
     let step = match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
         (b"move", 4) => {
             let database = number(context.server, args.get(2))?;
             let spare = number(context.server, args.get(3))?;
             check_alone(context)?;
             let begin = Change::Move(moves::Step::Begin { database, spare });
-            let begun = async move { Ok(change(keyspace.as_ref(), begin).await?) };
+            let begun = async move { Ok(change(node.as_ref(), begin).await?) };
             return later(context, begun, |after: Databases, to| {
                 to.integer(after.moving().map_or(0, |moving| i64::from(moving.pass)));
             });
@@ -347,7 +346,7 @@ fn step_of_move(context: &Context<'_>, args: Args<'_>) -> Handled {
         (b"pause", 3) => {
             let pass = pass(args.get(2))?;
             check_alone(context)?;
-            let paused = async move { Ok(moves::pause(keyspace.as_ref(), pass).await?) };
+            let paused = async move { Ok(moves::pause(node.as_ref(), pass).await?) };
             return later(context, paused, |(), to| to.ok());
         }
         (b"switch", 4) => moves::Step::Switch { pass: pass(args.get(2))?, versions: versions(args.get(3))? },
@@ -385,9 +384,9 @@ fn limit(context: &Context<'_>, args: Args<'_>) -> Handled {
         }
         _ => return Err(wrong("a limit is a size and a policy, or the word OFF alone")),
     };
-    let keyspace = context.server.keyspace.clone();
+    let node = context.server.node.clone();
     let set = async move {
-        set_limit(keyspace.as_ref(), number, limit).await.map_err(|why| format!("ERR {why}").into())
+        set_limit(node.as_ref(), number, limit).await.map_err(|why| format!("ERR {why}").into())
     };
     later(context, set, |(), to| to.ok())
 }
@@ -404,6 +403,6 @@ fn check_alone(context: &Context<'_>) -> Result<(), Refusal> {
 
 fn renumber(context: &Context<'_>, wanted: Change) -> Handled {
     check_alone(context)?;
-    let keyspace = context.server.keyspace.clone();
-    later(context, async move { Ok(change(keyspace.as_ref(), wanted).await?) }, |_, to| to.ok())
+    let node = context.server.node.clone();
+    later(context, async move { Ok(change(node.as_ref(), wanted).await?) }, |_, to| to.ok())
 }

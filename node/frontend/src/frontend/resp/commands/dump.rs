@@ -21,7 +21,7 @@ fn words(args: Args<'_>) -> Vec<Bytes> {
 }
 
 pub(super) fn dump(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    if !context.server.keyspace.uses_protocol_2() {
+    if !context.server.plane.state().uses_protocol_2() {
         return Ok(Reply::One(context.submit(args.bytes(1), Action::Read), Shape::Dump));
     }
     Ok(match context.call(DUMP.call(words(args))) {
@@ -33,7 +33,7 @@ pub(super) fn dump(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 /// `RESTORE key ttl value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
 pub(super) fn restore(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let (words, dump) = (words(args), args.bytes(3));
-    let options = restore_options(&words, context.server.keyspace.cluster_ms());
+    let options = restore_options(&words, context.server.plane.cluster_ms());
     let (replace, deadline) = options.map_err(|stop| stop.to_string())?;
     // The checksum of a large collection is left to the command, which does not run on this thread.
     if dump.len() > LARGE_BYTES && COLLECTIONS.contains(&dump[0]) {

@@ -34,7 +34,7 @@ async fn sync_until(
     time: Duration,
     is_enough: impl Fn(Durability) -> bool,
 ) -> Result<Durability, Refusal> {
-    let front_ends = server.keyspace.front_ends().ok_or("ERR this server has no data files")?;
+    let front_ends = server.plane.front_ends();
     let deadline = tokio::time::Instant::now() + time;
     let (mut found, partitions) = (Durability::default(), written.partitions());
     while let Ok(round) = tokio::time::timeout_at(deadline, front_ends.make_durable_in(&partitions)).await {

@@ -53,11 +53,11 @@ pub(super) fn pttl(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 pub(super) fn expiretime(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    inspect(context, args, Shape::ExpirySeconds(context.server.keyspace.correction()))
+    inspect(context, args, Shape::ExpirySeconds(context.server.plane.correction()))
 }
 
 pub(super) fn pexpiretime(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    inspect(context, args, Shape::ExpiryMillis(context.server.keyspace.correction()))
+    inspect(context, args, Shape::ExpiryMillis(context.server.plane.correction()))
 }
 
 fn inspect(context: &mut Context<'_>, args: Args<'_>, shape: Shape) -> Handled {

@@ -37,7 +37,7 @@ async fn follow_lease(server: &ServerState) -> ! {
     // Checks are counted, so that a process that was frozen gets the same time to renew its lease.
     let mut missed = 0_u128;
     loop {
-        if server.keyspace.leased_epoch().is_some() {
+        if server.node.leased_epoch().is_some() {
             server.referrals.note_lease();
             missed = 0;
         } else {
@@ -52,22 +52,21 @@ async fn follow_lease(server: &ServerState) -> ! {
 }
 
 async fn follow_masters(server: &ServerState) -> ! {
-    *server.referrals.announced.0.lock() = Some(server.keyspace.roster());
+    *server.referrals.announced.0.lock() = Some(server.node.roster());
     loop {
         match announce_present(server) {
-            Some(epoch) => server.keyspace.wait_beyond(epoch).await,
+            Some(epoch) => server.node.wait_beyond(epoch).await,
             None => tokio::time::sleep(CHECK_EVERY).await,
         }
     }
 }
 
 async fn report_hosts(server: &ServerState) -> ! {
-    let Some(front_ends) = server.keyspace.front_ends() else { std::future::pending().await };
     loop {
         let hosts = server.referrals.take_unreported().await;
         let words = std::iter::once("referred".to_owned()).chain(hosts.iter().map(IpAddr::to_string));
         let words = words.map(Bytes::from).collect();
-        if !front_ends.tell(words).await.is_empty() {
+        if !server.plane.front_ends().tell(words).await.is_empty() {
             hosts.into_iter().for_each(|host| server.referrals.note_host(host, true));
         }
         tokio::time::sleep(REPORT_EVERY).await;

@@ -61,7 +61,7 @@ async fn program(server: &ServerState, name: &[u8], only_reads: bool) -> Found {
 /// Returns whether clients send each change of the libraries to every primary, as those of Redis Cluster do.
 /// All nodes but the first then find it done, which is no error.
 fn gets_repeats(server: &ServerState) -> bool {
-    server.keyspace.reach() == Reach::OwnPartitions
+    server.reach() == Reach::OwnPartitions
 }
 
 /// Returns whether a library is there already, from the same command at another node.

@@ -96,6 +96,6 @@ fn is_plain(get: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
         && !client.order.is_broken
         && client.order.slice.is_empty()
         && !server.is_monitored()
-        && !server.keyspace.blocking().is_some_and(|blocking| blocking.has_turns())
+        && !server.plane.blocking().has_turns()
         && busy::check(get, context, args).is_ok()
 }

@@ -41,12 +41,10 @@ const PAGES_MAX: usize = 4096;
 
 /// `CASK.HISTORY KEY ... | GET ... | CHANGED ... | PAGES ...`
 pub(super) fn history(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let Some(look_back) = context.server.keyspace.look_back().cloned() else {
-        return Err("ERR this node keeps no history".into());
-    };
+    let look_back = Arc::clone(context.server.plane.look_back());
     match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
         (b"key", 3) => {
-            let (key, correction) = (stored_key(context, args.get(2))?, context.server.keyspace.correction());
+            let (key, correction) = (stored_key(context, args.get(2))?, context.server.plane.correction());
             let found = async move {
                 let mut found = look_back.versions(key).await.map_err(Refusal::from)?;
                 let times_ms = found.versions.iter_mut().map(|version| &mut version.written_ms);
@@ -81,7 +79,7 @@ fn is_head(record: &Record) -> bool {
 fn get(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> Handled {
     let [knows_types] = options(args, 4, ["types"])?;
     let (key, version, mut room) = (stored_key(context, args.get(2))?, number(args.get(3))?, context.room());
-    let correction = context.server.keyspace.correction();
+    let correction = context.server.plane.correction();
     let found = async move {
         let mut found = Arc::clone(&look_back).record(key, version).await?;
         if let Some(record) = &mut found {
@@ -106,7 +104,7 @@ fn changed(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> H
     if !knows_types {
         check_strings_only(context, partition)?;
     }
-    let correction = context.server.keyspace.correction();
+    let correction = context.server.plane.correction();
     let question = ChangedKeys {
         after_ms: correction.to_cluster_ms(number(args.get(3))?),
         until_ms: correction.to_cluster_ms(number(args.get(4))?),

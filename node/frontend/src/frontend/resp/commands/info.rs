@@ -14,12 +14,10 @@ use super::roles::{followed_master, sentinel_section};
 use crate::access::Denials;
 use crate::api::PeerStats;
 use crate::api::capacity::DatabaseLimit;
-use crate::data::Capacity;
 use crate::documents::DocumentName;
-use crate::frontend::capacity::{limit_of, limits};
-use crate::frontend::databases::directory_of;
-use crate::frontend::keyspace::{ClientPlace, Keyspace};
+use crate::frontend::capacity::limit_of;
 use crate::frontend::limits::ClientLimits;
+use crate::frontend::node::{ClientPlace, Node};
 use crate::frontend::resp::REDIS_VERSION;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::stats::{Calls, Snapshot};
@@ -59,7 +57,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let is_of_sentinel = context.client.is_of_sentinel;
     let sections = if is_of_sentinel { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
     let sections: Vec<&str> = sections.iter().copied().filter(|section| is_asked(section)).collect();
-    let (keyspace, front_end) = (context.server.keyspace.clone(), &context.server.front_end);
+    let (node, front_end) = (context.server.node.clone(), &context.server.front_end);
     let readings = Readings {
         is_standalone: is_standalone(context.server),
         of_sentinel: is_of_sentinel.then(|| sentinel_section(context)),
@@ -81,9 +79,9 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
-            write_section(section, keyspace.as_ref(), &readings, &mut text);
+            write_section(section, node.as_ref(), &readings, &mut text);
             if section == "keyspace" {
-                write_keys(keyspace.as_ref(), &mut text).await;
+                write_keys(node.as_ref(), &mut text).await;
             }
         }
         Ok(text)
@@ -112,25 +110,25 @@ struct Readings {
     certificate_end_s: u64,
 }
 
-fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, text: &mut String) {
+fn write_section(section: &str, node: &dyn Node, readings: &Readings, text: &mut String) {
     let Readings { now, calls, limits, .. } = readings;
     let mut field = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a string does not fail.
         let _ = write!(text, "{name}:{value}\r\n");
     };
     match section {
-        "server" => write_server(keyspace, readings, &mut field),
+        "server" => write_server(node, readings, &mut field),
         "clients" => {
             field("# Clients\r\nconnected_clients", &now.connections);
             field("maxclients", &limits.connections_max.load(Ordering::Relaxed));
-            field("tracking_clients", &keyspace.tracking().count());
+            field("tracking_clients", &node.plane().tracking().count());
             field("blocked_clients", &readings.blocked);
             field("caskade_client_buffer_bytes", &limits.buffer_bytes());
             field("caskade_client_buffer_bytes_max", &limits.buffer_bytes_max);
         }
-        "memory" => write_memory(keyspace, readings, &mut field),
-        "persistence" => write_persistence(keyspace, &mut field),
-        "stats" => write_stats(keyspace, readings, &mut field),
+        "memory" => write_memory(node, readings, &mut field),
+        "persistence" => write_persistence(node, &mut field),
+        "stats" => write_stats(node, readings, &mut field),
         "replication" => write_replication(readings.followed.as_ref(), &mut field),
         "cpu" => {
             let process = process_stats();
@@ -157,13 +155,13 @@ fn write_section(section: &str, keyspace: &dyn Keyspace, readings: &Readings, te
             begun.for_each(|(command, calls)| text.push_str(&latency_line(command, calls)));
         }
         "cluster" => {
-            let topology = keyspace.cluster_slots(None);
+            let topology = node.cluster_slots(None);
             field("# Cluster\r\ncluster_enabled", &u8::from(!readings.is_standalone));
             field("caskade_node", &topology.node);
             field("caskade_epoch", &topology.epoch);
             field("caskade_members", &topology.nodes.len());
-            write_peers(&keyspace.peers(), &mut field);
-            let counts = keyspace.driver().map(|driver| driver.counts()).unwrap_or_default();
+            write_peers(&node.peers(), &mut field);
+            let counts = node.plane().driver().counts();
             field("caskade_transaction_locks", &counts.locks);
             field("caskade_transaction_votes", &counts.votes);
             field("caskade_transaction_script_runs", &counts.script_runs);
@@ -185,13 +183,9 @@ fn write_replication(followed: Option<&ClientPlace>, field: &mut impl FnMut(&str
 }
 
 /// Writes the properties of the process.
-fn write_server(
-    keyspace: &dyn Keyspace,
-    readings: &Readings,
-    field: &mut impl FnMut(&str, &dyn std::fmt::Display),
-) {
+fn write_server(node: &dyn Node, readings: &Readings, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
     let uptime_s = readings.now.uptime_s;
-    let settings = keyspace.settings();
+    let settings = node.settings();
     field("# Server\r\nredis_version", &REDIS_VERSION);
     field(
         "redis_mode",
@@ -208,11 +202,7 @@ fn write_server(
     field("caskade_certificate_end_s", &readings.certificate_end_s);
 }
 
-fn write_memory(
-    keyspace: &dyn Keyspace,
-    readings: &Readings,
-    field: &mut impl FnMut(&str, &dyn std::fmt::Display),
-) {
+fn write_memory(node: &dyn Node, readings: &Readings, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
     let Memory { own, resident } = memory();
     field("# Memory\r\nused_memory", &own);
     field("used_memory_human", &human(own));
@@ -225,7 +215,7 @@ fn write_memory(
     field("mem_fragmentation_ratio", &format!("{:.2}", resident as f64 / own.max(1) as f64));
     field("number_of_cached_scripts", &readings.scripts);
     field("mem_clients_normal", &readings.limits.buffer_bytes());
-    let (pool, row) = (readings.limits.pool.figures(), keyspace.node_stats().row);
+    let (pool, row) = (readings.limits.pool.figures(), node.node_stats().row);
     field("caskade_memory_limit_bytes", &row.pressure.memory_limit_bytes);
     field("caskade_memory_index_bytes", &row.memory_uses.unwrap_or_default().index_bytes);
     field("caskade_memory_pool_bytes", &pool.size_bytes);
@@ -233,11 +223,13 @@ fn write_memory(
     field("caskade_memory_waiting_requests", &pool.waiting);
     field("caskade_memory_waiting_bytes", &pool.waiting_bytes);
     // BullMQ and Sidekiq check that their own database evicts nothing.
-    let own = limit_of(keyspace, readings.database);
+    let own = limit_of(node.plane(), readings.database);
     field("maxmemory", &own.limit_bytes);
     field("maxmemory_human", &human(own.limit_bytes));
     field("maxmemory_policy", &own.policy);
-    for DatabaseLimit { database, limit_bytes, policy, used_bytes, evicted_keys, .. } in limits(keyspace) {
+    for DatabaseLimit { database, limit_bytes, policy, used_bytes, evicted_keys, .. } in
+        node.plane().capacity().limits()
+    {
         let used = used_bytes.map(|bytes| format!(",used={bytes}")).unwrap_or_default();
         let figures = format!("limit={limit_bytes},policy={policy},evicted={evicted_keys}{used}");
         field(&format!("caskade_limit_db{database}"), &figures);
@@ -256,8 +248,9 @@ fn human(bytes: u64) -> String {
 }
 
 /// Writes the sizes of the store, the running merge, and the results of healing.
-fn write_persistence(keyspace: &dyn Keyspace, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
-    let (store, merge) = keyspace.store();
+fn write_persistence(node: &dyn Node, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
+    let store = node.plane().store_stats();
+    let merge = node.plane().engine().merge_status();
     let merge = merge.filter(|merge| merge.state == TaskState::Running);
     let (done, total) = merge.as_ref().map_or((0, 0), |merge| (merge.bytes_done, merge.bytes_total));
     field("# Persistence\r\nloading", &0);
@@ -266,7 +259,7 @@ fn write_persistence(keyspace: &dyn Keyspace, field: &mut impl FnMut(&str, &dyn 
     // As in LASTSAVE: every acknowledged write is in the log.
     field("rdb_last_save_time", &(crate::clock::wall_ms() / 1000));
     field("rdb_changes_since_last_save", &0);
-    let status = if keyspace.can_write() { "ok" } else { "err" };
+    let status = if node.plane().can_write() { "ok" } else { "err" };
     field("rdb_last_bgsave_status", &status);
     field("aof_last_write_status", &status);
     field("aof_enabled", &1);
@@ -281,8 +274,8 @@ fn write_persistence(keyspace: &dyn Keyspace, field: &mut impl FnMut(&str, &dyn 
     field("caskade_merge_in_progress", &u8::from(merge.is_some()));
     field("caskade_merge_bytes_done", &done);
     field("caskade_merge_bytes_total", &total);
-    field("caskade_last_backup_s", &(keyspace.document(DocumentName::LastBackup).number() / 1000));
-    let healing = keyspace.healing();
+    field("caskade_last_backup_s", &(node.document(DocumentName::LastBackup).number() / 1000));
+    let healing = node.plane().healer().stats();
     field("caskade_scrubbed_bytes", &healing.scrubbed_bytes);
     field("caskade_damaged_stretches", &healing.damaged_stretches);
     field("caskade_damaged_records_restored", &healing.restored_records);
@@ -290,11 +283,7 @@ fn write_persistence(keyspace: &dyn Keyspace, field: &mut impl FnMut(&str, &dyn 
 }
 
 /// Writes the counters of connections, commands and denials.
-fn write_stats(
-    keyspace: &dyn Keyspace,
-    readings: &Readings,
-    field: &mut impl FnMut(&str, &dyn std::fmt::Display),
-) {
+fn write_stats(node: &dyn Node, readings: &Readings, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
     let Readings { now, denials, .. } = readings;
     field("# Stats\r\ntotal_connections_received", &now.connections_total);
     field("rejected_connections", &now.connections_refused);
@@ -305,18 +294,18 @@ fn write_stats(
     field("evicted_clients", &now.cut_for_memory);
     field("client_output_buffer_limit_disconnections", &now.cut_for_unread);
     field("caskade_idle_clients_closed", &now.cut_for_silence);
-    field("expired_keys", &keyspace.expired_keys().saturating_sub(now.expired_before));
-    field("evicted_keys", &keyspace.capacity().map_or(0, Capacity::evicted_keys));
+    field("expired_keys", &node.plane().expired_keys().saturating_sub(now.expired_before));
+    field("evicted_keys", &node.plane().capacity().evicted_keys());
     field("keyspace_hits", &now.tally.hits);
     field("keyspace_misses", &now.tally.misses);
     field("total_error_replies", &(now.tally.errors + now.tally.caught));
-    field("pubsub_channels", &keyspace.channels().count(false));
-    field("pubsub_patterns", &keyspace.channels().patterns());
-    field("pubsubshard_channels", &keyspace.channels().count(true));
-    let (keys, readers) = keyspace.tracking().remembered();
+    field("pubsub_channels", &node.plane().channels().count(false));
+    field("pubsub_patterns", &node.plane().channels().patterns());
+    field("pubsubshard_channels", &node.plane().channels().count(true));
+    let (keys, readers) = node.plane().tracking().remembered();
     field("tracking_total_keys", &keys);
     field("tracking_total_items", &readers);
-    field("tracking_total_prefixes", &keyspace.tracking().prefixes().len());
+    field("tracking_total_prefixes", &node.plane().tracking().prefixes().len());
     field("acl_access_denied_auth", &denials.auth);
     field("acl_access_denied_cmd", &denials.command);
     field("acl_access_denied_key", &denials.key);
@@ -331,7 +320,7 @@ fn write_stats(
     field("caskade_deletes", &now.tally.deletes);
     field("caskade_latency_p50_us", &now.latency_p50_us);
     field("caskade_latency_p99_us", &now.latency_p99_us);
-    for (job, reading) in keyspace.backlogs() {
+    for (job, reading) in node.plane().job_readings() {
         field(job.field(), &reading);
     }
 }
@@ -368,9 +357,9 @@ fn latency_line(command: &str, calls: &Calls) -> String {
 
 /// Writes the number of keys of each database in Redis's format. Writes the error as `caskade_keys_unknown`
 /// if the keys cannot be counted now.
-async fn write_keys(keyspace: &dyn Keyspace, text: &mut String) {
-    let numbering = directory_of(keyspace).present();
-    let sizes = match keyspace.count_databases().await {
+async fn write_keys(node: &dyn Node, text: &mut String) {
+    let numbering = node.plane().directory().present();
+    let sizes = match node.plane().walker().count_databases().await {
         Ok(sizes) => sizes.into_iter().map(|(stored, size)| (numbering.databases.number_of(stored), size)),
         Err(failure) => return text.push_str(&format!("caskade_keys_unknown:{failure}\r\n")),
     };

@@ -44,7 +44,7 @@ pub(in crate::frontend::resp) fn is_untouched(
         && client.queue.is_none()
         && notes_uses(server, client.database.number())
         // A stale copy answers only the usual form of a read.
-        && !(client.readonly && server.keyspace.leased_epoch().is_none())
+        && !(client.readonly && server.node.leased_epoch().is_none())
 }
 
 pub(super) fn kind(context: &mut Context<'_>, args: Args<'_>) -> Handled {

@@ -49,7 +49,7 @@ pub(super) fn usage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 /// `MEMORY STATS`: the figures of Redis's that a node has, under Redis's names.
 pub(super) fn stats(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
-    let (store, _) = context.server.keyspace.store();
+    let store = context.server.plane.store_stats();
     let buffers = context.server.front_end.limits.buffer_bytes();
     let figures = [
         ("total.allocated", crate::machine::memory().own),
@@ -95,7 +95,7 @@ pub(super) fn time(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
         Some(Within::Script(workspace)) => workspace.lock().show_time_us(),
         _ => context.server.driver.show_time_us(),
     };
-    let unix_ms = context.server.keyspace.correction().to_unix_ms(now_us / 1000);
+    let unix_ms = context.server.plane.correction().to_unix_ms(now_us / 1000);
     context.to.array(2);
     context.to.bulk((unix_ms / 1000).to_string().as_bytes());
     context.to.bulk((now_us % 1_000_000).to_string().as_bytes());
@@ -134,7 +134,7 @@ pub(super) fn debug(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     #[cfg(all(feature = "mutations", debug_assertions))]
     if args.len() == 4 && args.get(1).eq_ignore_ascii_case(b"end-part") {
         let (name, how) = (String::from_utf8_lossy(args.get(2)), args.get(3));
-        return match context.server.keyspace.end_part(&name, how.eq_ignore_ascii_case(b"panic")) {
+        return match context.server.node.end_part(&name, how.eq_ignore_ascii_case(b"panic")) {
             true => context.ok(),
             false => Err("ERR a node has no such part".into()),
         };

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::context::{Context, Handled, later};
 use super::errors::{integer, syntax_error};
 use crate::api::dump;
-use crate::frontend::keyspace::Keyspace;
+use crate::data::Plane;
 use crate::frontend::resp::encoder::{Encoder, Protocol};
 use crate::frontend::resp::parser::{Args, LINE_BYTES_MAX};
 use crate::frontend::resp::reply::Refusal;
@@ -50,15 +50,15 @@ pub(super) fn migrate(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         );
     }
     let keys = context.table.find(args).map_or(Keys::NONE, |command| command.keys);
-    let (migration, keyspace) = (Migration::parse(args, keys)?, context.server.keyspace.clone());
-    later(context, async move { migration.run(&*keyspace).await }, |status, to| to.status(status))
+    let (migration, plane) = (Migration::parse(args, keys)?, context.server.plane.clone());
+    later(context, async move { migration.run(&plane).await }, |status, to| to.status(status))
 }
 
 /// Returns the record of a key, with its payload of DUMP as the value.
-async fn dumped(keyspace: &dyn Keyspace, key: &Bytes) -> Result<Option<Entry>, Refusal> {
+async fn dumped(plane: &Plane, key: &Bytes) -> Result<Option<Entry>, Refusal> {
     let operation = |action| Operation { key: key.clone(), action };
     // Every node can read a string, also one that runs no pure command.
-    match keyspace.submit(operation(Action::Read)).wait().await {
+    match plane.submit(operation(Action::Read)).wait().await {
         Err(Failure::Action(ActionError::WrongType)) => {}
         read => {
             let Outcome::Entry(Some(entry)) = read? else { return Ok(None) };
@@ -68,7 +68,7 @@ async fn dumped(keyspace: &dyn Keyspace, key: &Bytes) -> Result<Option<Entry>, R
     let steps =
         vec![DUMP.call(vec![Bytes::new(), key.clone()]).into(), Step::One(operation(Action::Inspect))];
     let both = Action::Transaction(Transaction { watched: Vec::new(), steps });
-    let Outcome::Transaction(Some(outcomes)) = keyspace.submit(operation(both)).wait().await? else {
+    let Outcome::Transaction(Some(outcomes)) = plane.submit(operation(both)).wait().await? else {
         return Err(NO_DUMP.into());
     };
     match &outcomes[..] {
@@ -118,16 +118,16 @@ impl Migration {
     }
 
     /// Moves the keys one by one, so that only one value is in memory. Stops at the first error.
-    async fn run(&self, keyspace: &dyn Keyspace) -> Result<&'static str, Refusal> {
+    async fn run(&self, plane: &Plane) -> Result<&'static str, Refusal> {
         let mut connected = None;
         for key in &self.keys {
-            let submit = |action| keyspace.submit(Operation { key: key.clone(), action }).wait();
-            let Some(entry) = dumped(keyspace, key).await? else { continue };
+            let submit = |action| plane.submit(Operation { key: key.clone(), action }).wait();
+            let Some(entry) = dumped(plane, key).await? else { continue };
             let target = match &mut connected {
                 Some(target) => target,
                 none => none.insert(self.connect().await?),
             };
-            let left_ms = entry.expiry_ms.saturating_sub(keyspace.cluster_ms()).max(1);
+            let left_ms = entry.expiry_ms.saturating_sub(plane.cluster_ms()).max(1);
             let ttl = if entry.expiry_ms == 0 { 0 } else { left_ms }.to_string();
             let name = name_of(key);
             let mut restore = vec![&b"RESTORE"[..], &name, ttl.as_bytes(), &entry.value];

@@ -8,6 +8,8 @@
 //!   is the last one), and the records at the moment that are newer than `version`, as CASK.CHANGES does.
 //! - `CASK.MOMENT END id` frees the moment, and returns whether it was open.
 
+use std::sync::Arc;
+
 use caskade_engine::Record;
 
 use super::changes::{partition, to_unix_time, write_record};
@@ -25,10 +27,12 @@ const NOT_OFFERED: &str = "until all nodes use version 2 of the peer \
 
 /// `CASK.MOMENT TAKE | READ id partition version | END id`
 pub(super) fn moment(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let moments = context.server.keyspace.moments().filter(|moments| moments.are_offered());
-    let moments = moments.cloned().ok_or_else(|| Refused::NO_MOMENTS.with(NOT_OFFERED))?;
+    let moments = Arc::clone(context.server.plane.moments());
+    if !moments.are_offered() {
+        return Err(Refused::NO_MOMENTS.with(NOT_OFFERED).into());
+    }
     let (what, mut room) = (args.get(1).to_ascii_lowercase(), context.room());
-    let correction = context.server.keyspace.correction();
+    let correction = context.server.plane.correction();
     match (&what[..], args.len()) {
         (b"take", 2) => {
             let id = context.server.random() >> 1;

@@ -13,8 +13,8 @@ use super::command::{Command, CommandTable};
 use super::context::{Context, GoOn, Handled, Reply};
 use super::databases;
 use crate::data::{Absence, MONITORS_MAX, Monitor, Sighting};
-use crate::frontend::keyspace::Keyspace;
 use crate::frontend::monitor::{self, now_us};
+use crate::frontend::node::Node;
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::id::NodeId;
@@ -35,7 +35,7 @@ pub(super) fn monitor(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     if context.client.monitor.is_some() {
         return context.ok();
     }
-    let monitors = Arc::clone(context.server.monitors.as_ref().ok_or("ERR this server has no MONITOR")?);
+    let monitors = Arc::clone(context.server.plane.monitors());
     Ok(Reply::Then(Box::pin(async move {
         let started = monitors.start().await;
         let go_on: Box<GoOn> = Box::new(move |context: &mut Context<'_>| {
@@ -79,8 +79,8 @@ fn line_of(database: u16, context: &Context<'_>, command: &Command, args: Args<'
 
 /// Records a line, if there is one.
 pub(super) fn record(context: &Context<'_>, line: Option<Bytes>) {
-    if let (Some(line), Some(monitors)) = (line, &context.server.monitors) {
-        monitor::record(monitors, line);
+    if let Some(line) = line {
+        monitor::record(context.server.plane.monitors(), line);
     }
 }
 
@@ -142,7 +142,7 @@ fn without_secrets<'a>(
 }
 
 /// Writes the lines and notices that wait for a monitor, up to [`BURST_BYTES_MAX`] of output.
-pub(in crate::frontend::resp) fn write(monitor: &Monitor, keyspace: &dyn Keyspace, to: &mut Encoder<'_>) {
+pub(in crate::frontend::resp) fn write(monitor: &Monitor, own: &dyn Node, to: &mut Encoder<'_>) {
     while to.out.len() < BURST_BYTES_MAX
         && let Some(sighting) = monitor.take()
     {
@@ -151,14 +151,12 @@ pub(in crate::frontend::resp) fn write(monitor: &Monitor, keyspace: &dyn Keyspac
             Sighting::Dropped(count) => notice(&format!(
                 "{count} commands were dropped: they came faster than this monitor took them"
             )),
-            Sighting::Missing(node, absence) => notice(&format!(
-                "the commands of node {} are missing: {}",
-                name(keyspace, node),
-                why(absence)
-            )),
+            Sighting::Missing(node, absence) => {
+                notice(&format!("the commands of node {} are missing: {}", name(own, node), why(absence)))
+            }
             Sighting::Shown(node) => notice(&format!(
                 "the commands of node {} are shown from here on; earlier ones may be missing",
-                name(keyspace, node)
+                name(own, node)
             )),
         };
         let time = format!("{}.{:06} ", at_us / 1_000_000, at_us % 1_000_000);
@@ -181,8 +179,8 @@ fn why(absence: Absence) -> &'static str {
     }
 }
 
-fn name(keyspace: &dyn Keyspace, node: NodeId) -> String {
-    keyspace.status().name_of(&node.to_string()).to_owned()
+fn name(own: &dyn Node, node: NodeId) -> String {
+    own.status().name_of(&node.to_string()).to_owned()
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub(in crate::frontend::resp) fn need(
     match row.name {
         // The users of an ACL file belong to this node alone.
         "acl|setuser" | "acl|deluser" if server.access().has_file() => Need::Nothing,
-        _ if reads && (client.readonly || server.keyspace.reads_stale()) => Need::UnlessIsolated,
+        _ if reads && (client.readonly || server.plane.reads_stale()) => Need::UnlessIsolated,
         _ => need_of_row(row, args),
     }
 }

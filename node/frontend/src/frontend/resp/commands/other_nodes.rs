@@ -30,7 +30,7 @@ pub(super) const EVENTS: &str = "notify-keyspace-events";
 
 /// Lets this node answer the others, and takes on their changes now and after each absence.
 pub(in crate::frontend::resp) fn answer(server: &Arc<ServerState>) {
-    let (Some(front_ends), weak) = (server.keyspace.front_ends(), Arc::downgrade(server)) else { return };
+    let (front_ends, weak) = (server.plane.front_ends(), Arc::downgrade(server));
     front_ends
         .answer_by(move |words| weak.upgrade().map(|server| answer_here(&server, words)).unwrap_or_default());
     let mut incarnations = front_ends.incarnations();
@@ -57,7 +57,7 @@ fn epoch_in(word: Option<&Bytes>) -> Epoch {
 }
 
 fn present_epoch(server: &ServerState) -> Epoch {
-    server.keyspace.front_ends().map_or(0, |front_ends| front_ends.epoch())
+    server.plane.front_ends().epoch()
 }
 
 async fn take_on_events(server: &ServerState) {
@@ -88,7 +88,7 @@ fn forget_here(server: &ServerState) {
 
 fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
     let Some((kind, arguments)) = words.split_first() else { return Vec::new() };
-    let (scripts, channels) = (&server.scripts, server.keyspace.channels());
+    let (scripts, channels) = (&server.scripts, server.plane.channels());
     let number = |number: usize| Bytes::from(number.to_string());
     let subscribers = |topic: fn(Bytes) -> Topic| {
         arguments.iter().map(|name| number(channels.subscribers(&topic(name.clone())))).collect()
@@ -125,13 +125,13 @@ fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
         (b"reader", [host]) => server.referrals.note_reader(host),
         (b"connected", [host, age_ms, nodes @ ..]) => {
             let is_asked =
-                server.keyspace.roster()(None).own.is_some_and(|own| nodes.contains(&own.to_string().into()));
+                server.node.roster()(None).own.is_some_and(|own| nodes.contains(&own.to_string().into()));
             let answer = server.referrals.arrivals.has_connected(host, age_ms).filter(|_| is_asked);
             return Vec::from_iter(answer.map(|answer| answer.to_string().into()));
         }
         (b"referred", hosts) => server.referrals.adopt(hosts),
         (b"users", []) => {
-            let users = server.keyspace.document(DocumentName::Users);
+            let users = server.node.document(DocumentName::Users);
             // The node logs users that it cannot read when it follows the committed state.
             drop(server.access().adopt(users.since, &users.text));
             return vec![users.since.to_string().into()];
@@ -166,10 +166,7 @@ fn set_events_here(server: &ServerState, events: &[u8], since: Epoch, replaces: 
 }
 
 pub(super) async fn ask_others(server: &ServerState, words: Vec<Bytes>) -> Vec<Vec<Bytes>> {
-    match server.keyspace.front_ends() {
-        Some(front_ends) => front_ends.ask(words).await,
-        None => Vec::new(),
-    }
+    server.plane.front_ends().ask(words).await
 }
 
 /// Sends a change to the other nodes.
@@ -177,7 +174,7 @@ pub(super) async fn ask_others(server: &ServerState, words: Vec<Bytes>) -> Vec<V
 /// # Errors
 /// One that counts as up has not confirmed it.
 async fn tell_others(server: &ServerState, words: Vec<Bytes>) -> Result<(), Refusal> {
-    let Some(front_ends) = server.keyspace.front_ends() else { return Ok(()) };
+    let front_ends = server.plane.front_ends();
     match front_ends.tell(words).await.first() {
         Some(node) => Err(format!(
             "UNKNOWN node {node} did not answer, so the change may have reached only some nodes; send the \
@@ -199,7 +196,7 @@ async fn ask(server: &ServerState, words: Vec<Bytes>, of_all: bool) -> Vec<Vec<B
 pub(super) async fn are_all_upgraded(server: &ServerState) -> bool {
     let answers = ask_others(server, vec!["users".into()]).await;
     let upgraded = 1 + answers.iter().filter(|answer| !answer.is_empty()).count();
-    upgraded >= server.keyspace.cluster_slots(None).nodes.len()
+    upgraded >= server.node.cluster_slots(None).nodes.len()
 }
 
 /// Returns the script with this digest, which this node keeps from then on.
@@ -233,7 +230,7 @@ pub(super) async fn stop_scripts(server: &ServerState) -> bool {
 
 /// Returns the names of one kind, each once. Clients that are redirected ask each node themselves.
 pub(super) async fn names(server: &ServerState, words: Vec<Bytes>) -> BTreeSet<Bytes> {
-    ask(server, words, !server.keyspace.redirects()).await.into_iter().flatten().collect()
+    ask(server, words, !server.redirects()).await.into_iter().flatten().collect()
 }
 
 /// Returns a number for each argument: the sum of this node's, and of the others' if `of_all`.
@@ -252,7 +249,7 @@ fn question_of_client(words: Vec<Bytes>) -> Vec<Bytes> {
 /// Returns the lines of the other nodes for a CLIENT LIST. An older node lists only its clients with a name,
 /// by which job queues find their workers. Their id is 0, because it counts its ids from 1.
 pub(super) async fn clients(server: &ServerState, words: Vec<Bytes>) -> Vec<String> {
-    let Some(front_ends) = server.keyspace.front_ends() else { return Vec::new() };
+    let front_ends = server.plane.front_ends();
     let (lists_all, mut lines) = (words.len() == 2, Vec::new());
     for (node, answer) in front_ends.ask_each(question_of_client(words)).await {
         if lists_all && answer.as_ref().is_some_and(Vec::is_empty) {
@@ -272,7 +269,7 @@ pub(super) async fn clients(server: &ServerState, words: Vec<Bytes>) -> Vec<Stri
 /// # Errors
 /// A node that may have such a client has not run it.
 pub(super) async fn select(server: &ServerState, words: Vec<Bytes>, names_one: bool) -> Result<i64, Refusal> {
-    let Some(front_ends) = server.keyspace.front_ends() else { return Ok(0) };
+    let front_ends = server.plane.front_ends();
     let words = question_of_client(words);
     let ask = async |node| (node, front_ends.ask_node(node, words.clone()).await);
     let mut answers = FuturesUnordered::from_iter(front_ends.others_up().into_iter().map(ask));

@@ -70,7 +70,7 @@ pub(super) fn ssubscribe(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 fn subscribe_to(context: &mut Context<'_>, args: Args<'_>, topic: fn(Bytes) -> Topic) -> Handled {
     let topics: Vec<Topic> = (1..args.len()).map(|index| topic(args.bytes(index))).collect();
-    let channels = context.server.keyspace.channels();
+    let channels = context.server.plane.channels();
     let subscriber =
         context.client.subscriber.get_or_insert_with(|| Subscriber::of_client(channels, context.client.id));
     if subscriber.topics().len() + topics.len() > TOPICS_MAX {
@@ -223,8 +223,8 @@ fn send(context: &mut Context<'_>, args: Args<'_>, sharded: bool) -> Handled {
             encoded(protocol, |to, _| count.map(|count| to.integer(count)).map_err(Refusal::from))
         })));
     }
-    let keyspace = context.server.keyspace.clone();
-    let published = async move { Ok(keyspace.publish(message).await) };
+    let plane = context.server.plane.clone();
+    let published = async move { Ok(plane.publish(message).await) };
     later(context, published, |count, to| to.integer(i64::try_from(count).unwrap_or(i64::MAX)))
 }
 
@@ -265,7 +265,7 @@ fn numbers(context: &Context<'_>, args: Args<'_>, kind: &'static str) -> Handled
     let (server, names) =
         (Arc::clone(context.server), Vec::from_iter((2..args.len()).map(|it| args.bytes(it))));
     let words = [kind.into()].into_iter().chain(names.iter().cloned()).collect();
-    let sums = async move { Ok(other_nodes::sums(&server, words, !server.keyspace.redirects()).await) };
+    let sums = async move { Ok(other_nodes::sums(&server, words, !server.redirects()).await) };
     later(context, sums, move |sums, to| {
         to.array(2 * names.len());
         for (name, sum) in names.iter().zip(sums) {

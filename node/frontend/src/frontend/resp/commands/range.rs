@@ -8,7 +8,6 @@
 //! that was removed meanwhile is null.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -16,9 +15,8 @@ use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, later};
 use super::databases;
 use super::errors::{integer, syntax_error};
-use crate::data::KeyRange;
+use crate::data::{KeyRange, Plane};
 use crate::databases::Namespace;
-use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::{Refusal, Room};
 use crate::kv::{Action, ActionError, Failure, Operation, Outcome};
@@ -65,13 +63,13 @@ fn page(context: &mut Context<'_>, args: Args<'_>, options: usize, mut range: Ke
         }
         index += 1;
     }
-    let (keyspace, mut room) = (context.server.keyspace.clone(), context.room());
+    let (plane, mut room) = (context.server.plane.clone(), context.room());
     let namespace = databases::present(context)?;
     let found = async move {
-        let page = keyspace.keys_in_order_of(namespace, range, limit).await.map_err(Refusal::from)?;
+        let page = plane.walker().keys_in_order_of(namespace, &range, limit).await.map_err(Refusal::from)?;
         room.take_all(&page.keys)?;
         let values =
-            if with_values { Some(values(&keyspace, namespace, &page.keys, room).await?) } else { None };
+            if with_values { Some(values(&plane, namespace, &page.keys, room).await?) } else { None };
         Ok((page, values))
     };
     later(context, found, |(page, values), to| {
@@ -91,14 +89,14 @@ fn page(context: &mut Context<'_>, args: Args<'_>, options: usize, mut range: Ke
 
 /// Reads the values of keys, in steps.
 async fn values(
-    keyspace: &Arc<dyn Keyspace>,
+    plane: &Plane,
     namespace: Namespace,
     keys: &[Bytes],
     mut room: Room,
 ) -> Result<Vec<Option<Bytes>>, Refusal> {
     let mut values = Vec::with_capacity(keys.len());
     for step in keys.chunks(IN_FLIGHT_MAX) {
-        let read = |key| keyspace.submit(Operation { key, action: Action::Read });
+        let read = |key| plane.submit(Operation { key, action: Action::Read });
         let tickets = step.iter().map(|name| namespace.stored_key(name).map(read));
         let tickets = tickets.collect::<Result<Vec<_>, _>>()?;
         for ticket in tickets {

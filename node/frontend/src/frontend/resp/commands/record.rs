@@ -10,7 +10,7 @@ use crate::kv::Action;
 /// `CASK.RECORD key`
 pub(super) fn record(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     // Moments need protocol 2, as collections and this action do.
-    let has_types = context.server.keyspace.moments().is_some_and(|moments| moments.are_offered());
+    let has_types = context.server.plane.moments().are_offered();
     let action = if context.server.driver.has_paged_strings() {
         Action::ReadWhole
     } else if has_types {
@@ -18,5 +18,5 @@ pub(super) fn record(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     } else {
         Action::Read
     };
-    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Record(context.server.keyspace.correction())))
+    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Record(context.server.plane.correction())))
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::arrivals::Arrivals;
-use crate::frontend::keyspace::masters::Roster;
+use crate::frontend::node::masters::Roster;
 use crate::host::instant;
 
 /// Hosts of Sentinel clients that a node remembers. Beyond it, every host counts as one.

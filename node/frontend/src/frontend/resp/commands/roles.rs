@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::context::{Context, Handled, Reply};
 use super::sentinel::{Described, listed_names};
-use crate::frontend::keyspace::ClientPlace;
+use crate::frontend::node::ClientPlace;
 use crate::frontend::resp::parser::Args;
 
 /// The library that sends no write to a replica, and needs no replica to say that it is one.

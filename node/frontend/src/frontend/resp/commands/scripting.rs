@@ -226,7 +226,7 @@ pub(super) fn start(
     context.client.calls = Some(Arc::<Mutex<Calls>>::clone(&job.calls));
     context.tally.merge(job.calls.lock().tally);
     let Some(written) = written else {
-        called.record(job.server.monitors.as_deref());
+        called.record(job.server.plane.monitors());
         reply_tree::encode(&reply, &mut context.to, context.tally);
         return Ok(Handle::Written);
     };
@@ -274,7 +274,7 @@ fn defer(
 /// Returns the reply of a program that has run under locks, and shows its commands to the monitors.
 fn reply_of(server: &ServerState, output: Result<Output, Abort>) -> Later {
     let (reply, called) = ran(output);
-    called.record(server.monitors.as_deref());
+    called.record(server.plane.monitors());
     reply
 }
 
@@ -387,13 +387,13 @@ impl Job {
     /// # Errors
     /// It has had no effect, and must run under locks: it takes long, or needs more, such as these keys.
     fn run_at_once(&self, is_pipelined: bool) -> Result<RanAtOnce, Vec<Bytes>> {
-        let (keys, keyspace) = (&self.call.keys, &self.server.keyspace);
+        let (keys, plane) = (&self.call.keys, &self.server.plane);
         if self.server.scripts.skips_first_run(&self.call) || self.copied_bytes() > 0 {
             return Err(Vec::new());
         }
         let _turn = keys.first().map(|key| self.server.scripts.turn(key));
         let newest =
-            if keys.is_empty() { Newest::default() } else { keyspace.newest(keys).ok_or_else(Vec::new)? };
+            if keys.is_empty() { Newest::default() } else { plane.newest(keys).ok_or_else(Vec::new)? };
         self.calls.lock().workspace.lock().begin_at_once(&newest);
         let reply = self.run_here(SHORT_RUN);
         let mut calls = self.calls.lock();
@@ -408,7 +408,7 @@ impl Job {
             let ticket = if is_pipelined {
                 self.server.sequencer.try_here(&operation, true)
             } else {
-                Some(keyspace.submit(operation))
+                Some(plane.submit(operation))
             };
             ticket.map(|ticket| Written { ticket, changes }).ok_or_else(Vec::new)
         });
@@ -433,7 +433,7 @@ impl Job {
             Err(failure) if changes => Err(Refusal::of_write(&failure)),
             Err(failure) => Err(failure.into()),
         };
-        called.record(self.server.monitors.as_deref());
+        called.record(self.server.plane.monitors());
         encode(done, self.protocol)
     }
 

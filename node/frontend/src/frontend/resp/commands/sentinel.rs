@@ -17,7 +17,7 @@ use super::command::run_subcommand;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::unknown_command;
 use super::other_nodes::ask_others;
-use crate::frontend::keyspace::masters::{Candidate, Candidates, Fitness};
+use crate::frontend::node::masters::{Candidate, Candidates, Fitness};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
@@ -53,13 +53,7 @@ impl Described {
         let server = Arc::clone(context.server);
         let usual = server.front_end.configured.borrow().node.sentinel_master.clone();
         let local = context.client.local;
-        Self {
-            candidates: server.keyspace.roster()(local),
-            server,
-            host: context.client.peer.ip(),
-            local,
-            usual,
-        }
+        Self { candidates: server.node.roster()(local), server, host: context.client.peer.ip(), local, usual }
     }
 
     /// Leaves only this node to a stranded host.
@@ -77,15 +71,10 @@ impl Described {
     async fn referring(mut self, names: Vec<Bytes>) -> Result<Self, Refusal> {
         let masters = names.iter().filter_map(|name| self.master(name)).map(|master| master.id);
         let others = masters.filter(|id| Some(*id) != self.candidates.own && self.serves()).collect();
-        arrivals::check(
-            &self.server.referrals.arrivals,
-            self.server.keyspace.front_ends(),
-            self.host,
-            others,
-        )
-        .await;
+        arrivals::check(&self.server.referrals.arrivals, self.server.plane.front_ends(), self.host, others)
+            .await;
         super::switch::announce_present(&self.server);
-        self.candidates = self.server.keyspace.roster()(self.local);
+        self.candidates = self.server.node.roster()(self.local);
         let described = self.within_reach();
         for master in names.iter().filter_map(|name| described.master(name)) {
             described.server.referrals.note_host(described.host, Some(master.id) != described.candidates.own);
@@ -94,7 +83,7 @@ impl Described {
     }
 
     pub(super) fn serves(&self) -> bool {
-        self.server.keyspace.leased_epoch().is_some() || self.server.referrals.has_recent_lease()
+        self.server.node.leased_epoch().is_some() || self.server.referrals.has_recent_lease()
     }
 
     pub(super) fn master(&self, name: &[u8]) -> Option<&Candidate> {
@@ -212,7 +201,10 @@ pub(super) fn sentinels(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     let mut others = candidates.nodes.clone();
     others.retain(|node| node.fitness > Fitness::Down && Some(node.id) != candidates.own);
     let listed = async move {
-        let Some(front_ends) = server.keyspace.front_ends().filter(|_| is_apart) else { return Ok(others) };
+        if !is_apart {
+            return Ok(others);
+        }
+        let front_ends = server.plane.front_ends();
         let with_port = async |mut node: Candidate| {
             let asked = timeout(PEERS_TIMEOUT, front_ends.ask_node(node.id, vec!["sentinel-port".into()]));
             node.place.port = parse_integer(asked.await.ok()??.first()?)?.try_into().ok()?;

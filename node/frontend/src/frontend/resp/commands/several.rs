@@ -13,9 +13,8 @@ use tokio::sync::oneshot;
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, submit_for};
 use super::untouched;
-use crate::data::{Abort, InFlight, Part, Presence, Reading, Slice, Together, Work, stops_pipeline};
+use crate::data::{Abort, InFlight, Part, Plane, Presence, Reading, Slice, Together, Work, stops_pipeline};
 use crate::exchange::{Ticket, abandoned};
-use crate::frontend::keyspace::Keyspace;
 use crate::frontend::order::{following, of_steps};
 use crate::frontend::resp::encoder::Encoder;
 use crate::frontend::resp::reply::{Gather, Refusal, Room, encode_many, is_failure, write_error};
@@ -37,11 +36,11 @@ type Answers = BoxFuture<'static, Result<Vec<Answer>, Refusal>>;
 /// # Errors
 /// The reply would be too long.
 pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: Gather) -> Handled {
-    let (keyspace, readonly) = (&context.server.keyspace, context.client.readonly);
+    let (plane, readonly) = (&context.server.plane, context.client.readonly);
     let writes = operations.first().is_some_and(|operation| operation.action.writes());
     let is_atomic =
         context.server.atomic_keys && (2..=KEYS_MAX).contains(&operations.len()) && (writes || !readonly);
-    let is_atomic = is_atomic && context.within.is_none() && keyspace.uses_protocol_2();
+    let is_atomic = is_atomic && context.within.is_none() && plane.state().uses_protocol_2();
     let (mut room, bytes_max) = (context.room(), context.server.front_end.limits.message_bytes_max());
     if is_atomic && context.client.follows_writes {
         return Ok(Reply::Many(follow_writes(context, &operations), gather));
@@ -80,7 +79,7 @@ pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: G
             None => {
                 let operations =
                     operations.into_iter().map(|it| if is_behind && !writes { following(it) } else { it });
-                by_key(server.keyspace.as_ref(), readonly, operations, room).await
+                by_key(&server.plane, readonly, operations, room).await
             }
         }
     });
@@ -139,7 +138,7 @@ fn in_slice(slice: &Slice, operation: Operation, alone: Answers) -> Answers {
 fn follow_writes(context: &Context<'_>, operations: &[Operation]) -> Vec<Ticket> {
     let Some(first) = operations.first().filter(|first| operations.iter().all(|it| it.key == first.key))
     else {
-        return vec![context.server.keyspace.submit(as_transaction(operations))];
+        return vec![context.server.plane.submit(as_transaction(operations))];
     };
     // Only a read of one key can join the writes that are forwarded together.
     let ticket = context.submit(first.key.clone(), first.action.clone());
@@ -158,7 +157,7 @@ fn follow_writes(context: &Context<'_>, operations: &[Operation]) -> Vec<Ticket>
 
 /// Runs operations independently, as many at a time as may be in flight.
 async fn by_key(
-    keyspace: &dyn Keyspace,
+    plane: &Plane,
     readonly: bool,
     mut operations: impl ExactSizeIterator<Item = Operation>,
     mut room: Room,
@@ -167,7 +166,7 @@ async fn by_key(
     while operations.len() > 0 {
         let mut tickets = Vec::new();
         for operation in operations.by_ref().take(IN_FLIGHT_MAX) {
-            let ticket = submit_for(readonly, keyspace, operation);
+            let ticket = submit_for(readonly, plane, operation);
             room.take(ticket.bytes())?;
             tickets.push(ticket);
         }
@@ -203,7 +202,7 @@ async fn together(
             Err(abort) => return Err(abort.into()),
         }
     } else {
-        server.keyspace.submit(as_transaction(operations)).wait().await
+        server.plane.submit(as_transaction(operations)).wait().await
     };
     match answer {
         Ok(Outcome::Transaction(None)) => Ok(None),
@@ -229,7 +228,7 @@ async fn read(
     if is_validated && operations.iter().any(|operation| partition_of(&operation.key) != partition) {
         let keys = Vec::from_iter(operations.iter().map(|operation| operation.key.clone()));
         match server
-            .keyspace
+            .plane
             .read_together(&keys, Reading { with_value, bytes_max, may_be_stale: false })
             .await?
         {
@@ -256,7 +255,7 @@ async fn read_untouched(
     let keys: Vec<_> = operations.iter().map(|operation| operation.key.clone()).collect();
     let bytes_max = server.front_end.limits.message_bytes_max();
     let reading = Reading { with_value: false, bytes_max, may_be_stale: false };
-    let Together::Read(entries) = server.keyspace.read_together(&keys, reading).await? else {
+    let Together::Read(entries) = server.plane.read_together(&keys, reading).await? else {
         return Ok(None);
     };
     let mut answers = Vec::with_capacity(operations.len());

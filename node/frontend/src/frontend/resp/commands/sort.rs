@@ -32,7 +32,7 @@ use crate::kv::{
 pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let words = (1..args.len()).map(|index| args.bytes(index)).collect();
     let request = Request::read(words, rights(context, args))?;
-    let lacks_calls = context.server.keyspace.numberings().is_some_and(|all| all.check_offered().is_err());
+    let lacks_calls = context.server.plane.numberings().check_offered().is_err();
     if lacks_calls && request.destination().is_none() {
         // Older nodes answer this form, since none of their keys holds a collection.
         return Ok(Reply::One(context.submit(args.bytes(1), Action::Inspect), Shape::NoList));
@@ -114,7 +114,7 @@ impl Sorting {
     fn submit(&self, call: Call) -> impl Future<Output = Answer> + use<> {
         let key = call.keys().next().cloned().unwrap_or_default();
         let action = Action::Transaction(Transaction::of(self.server.tune(call).into()));
-        let ticket = self.server.keyspace.submit(Operation { key, action });
+        let ticket = self.server.plane.submit(Operation { key, action });
         async move { of_only_step(ticket.wait().await) }
     }
 

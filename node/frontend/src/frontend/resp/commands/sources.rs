@@ -88,9 +88,7 @@ pub(super) fn shared_values(document: &Document) -> SharedSettings {
 /// Applies the settings of the node and of the cluster, now and after each change.
 pub(in crate::frontend::resp) async fn follow(server: &Arc<ServerState>) -> ! {
     let weak = Arc::downgrade(server);
-    server
-        .keyspace
-        .on_shared_change(Box::new(move || weak.upgrade().iter().for_each(|it| refresh(it, |_| {}))));
+    server.node.on_shared_change(Box::new(move || weak.upgrade().iter().for_each(|it| refresh(it, |_| {}))));
     let mut configured = server.front_end.configured.clone();
     loop {
         configured.mark_unchanged();
@@ -107,7 +105,7 @@ pub(super) fn refresh(server: &ServerState, edit: impl FnOnce(&mut Tuned)) {
     let mut tuned = server.tuned.lock();
     // Read under the lock, so that an older configuration never replaces a newer one.
     let mut configured = server.front_end.configured.borrow().clone();
-    let committed = server.keyspace.document(DocumentName::Settings);
+    let committed = server.node.document(DocumentName::Settings);
     if committed.since > configured.cluster.since {
         configured.cluster = committed;
     }
@@ -135,7 +133,7 @@ pub(super) fn refresh(server: &ServerState, edit: impl FnOnce(&mut Tuned)) {
             }
         }
     }
-    server.keyspace.tracking().set_keys_max(server.thresholds.tracked_keys_max());
+    server.plane.tracking().set_keys_max(server.thresholds.tracked_keys_max());
     settings.max_clients = possible_clients(server, settings.max_clients);
     apply(server, &tuned.in_effect, &settings);
     let before = std::mem::replace(&mut tuned.in_effect, settings);
@@ -156,22 +154,22 @@ fn possible_clients(server: &ServerState, clients: u32) -> u32 {
 
 /// Gives the settings to the front ends and to the other parts of the node.
 fn apply(server: &ServerState, before: &Settings, settings: &Settings) {
-    let (limits, keyspace) = (&server.front_end.limits, &server.keyspace);
+    let (limits, plane) = (&server.front_end.limits, &server.plane);
     limits.connections_max.store(settings.max_clients.into(), Ordering::Relaxed);
     limits.idle_s.store(settings.client_idle_s, Ordering::Relaxed);
     if settings.client_unread_s != before.client_unread_s {
         limits.set_patience_s(settings.client_unread_s);
     }
-    keyspace.notifications().set_local(keyspace.reach() == Reach::OwnPartitions);
-    if keyspace.notifications().classes() != settings.notify_keyspace_events {
-        keyspace.notifications().select(settings.notify_keyspace_events);
+    plane.notifications().set_local(server.reach() == Reach::OwnPartitions);
+    if plane.notifications().classes() != settings.notify_keyspace_events {
+        plane.notifications().select(settings.notify_keyspace_events);
     }
     let keep_ms = settings.history_keep_s.saturating_mul(1000);
     let history = HistoryLimits { keep_ms, bytes_max: settings.history_bytes };
-    if let Some(look_back) = keyspace.look_back().filter(|look_back| look_back.limits() != history) {
-        look_back.set_limits(history);
+    if plane.look_back().limits() != history {
+        plane.look_back().set_limits(history);
     }
-    keyspace.apply_settings(settings);
+    server.node.apply_settings(settings);
 }
 
 /// Logs the limits with these names, the settings that differ from `before`, and their new warnings.

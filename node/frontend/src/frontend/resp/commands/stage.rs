@@ -18,7 +18,7 @@ use caskade_engine::spaces::TreeId;
 
 use super::context::{Context, Handled, later};
 use super::errors::integer;
-use crate::frontend::keyspace::Keyspace;
+use crate::data::Plane;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::kv::collection::{Head, Kind, PATCH_BYTES_MAX, PageWalk, Pointer, check_foreign};
@@ -72,7 +72,7 @@ pub(super) fn check_loaded(context: &Context<'_>, entry: &NewEntry) -> Result<()
 
 /// The stages of one key.
 struct Stages {
-    keyspace: Arc<dyn Keyspace>,
+    plane: Arc<Plane>,
     key: Bytes,
 }
 
@@ -82,7 +82,7 @@ pub(super) fn stage(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if context.within.is_some() {
         return Err("ERR CASK.STAGE is not allowed in a transaction; send it alone".into());
     }
-    let stages = Stages { keyspace: Arc::clone(&context.server.keyspace), key: args.bytes(2) };
+    let stages = Stages { plane: Arc::clone(&context.server.plane), key: args.bytes(2) };
     let id = || args.get(3).try_into().map(TreeId::from_be_bytes).map_err(|_| lost(NO_STAGE));
     match (&args.get(1).to_ascii_lowercase()[..], args.len()) {
         (b"begin", 3) => later(context, async move { stages.begin().await }, |id, to| to.bulk(&id)),
@@ -134,7 +134,7 @@ fn head(context: &Context<'_>, args: Args<'_>, at: usize) -> Result<NewEntry, Re
     if !has_pages(context, &entry)? {
         return Err("ERR the collection has no pages; nothing was written; use CASK.LOAD".into());
     }
-    Ok(caskade_commands::content::in_cluster_time(&entry, context.server.keyspace.correction()))
+    Ok(caskade_commands::content::in_cluster_time(&entry, context.server.plane.correction()))
 }
 
 fn number(text: &[u8]) -> Result<u64, Refusal> {
@@ -160,7 +160,7 @@ fn pages(args: Args<'_>, first: usize, bytes_max: u64) -> Result<Vec<(u64, Bytes
 
 impl Stages {
     async fn request(&self, request: PageRequest) -> Result<Outcome, Failure> {
-        self.keyspace.submit(request.about(self.key.clone())).wait().await
+        self.plane.submit(request.about(self.key.clone())).wait().await
     }
 
     async fn begin(&self) -> Result<Bytes, Refusal> {
@@ -215,7 +215,7 @@ impl Stages {
     /// Returns whether the key has this stage already: the reply to an earlier ATTACH may have been lost.
     async fn is_attached(&self, id: TreeId) -> bool {
         let read = Operation { key: self.key.clone(), action: Action::ReadRecord };
-        let Ok(Outcome::Entry(Some(entry))) = self.keyspace.submit(read).wait().await else { return false };
+        let Ok(Outcome::Entry(Some(entry))) = self.plane.submit(read).wait().await else { return false };
         let paging = || Head::decode(&entry.value)?.paging;
         is_head(entry.user_flags) && paging().is_some_and(|paging| paging.id == id)
     }

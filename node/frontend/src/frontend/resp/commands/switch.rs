@@ -9,7 +9,7 @@ use super::context::Context;
 use super::sentinel::{Described, database_of, listed_names};
 use crate::channels::Topic;
 use crate::config::Source;
-use crate::frontend::keyspace::masters::{Candidate, Candidates, Fitness, Roster};
+use crate::frontend::node::masters::{Candidate, Candidates, Fitness, Roster};
 use crate::frontend::resp::state::ServerState;
 
 static SWITCH_MASTER: Bytes = Bytes::from_static(b"+switch-master");
@@ -33,7 +33,7 @@ pub(super) fn announce_missed(context: &mut Context<'_>) {
         old.get().zip(new).filter(|(old, new)| old.id != new.id || old.place != new.place)
     {
         let text_for = |id, by_pattern: bool| (id == own && !by_pattern).then(|| message(name, old, new));
-        context.server.keyspace.channels().deliver_each(&SWITCH_MASTER, text_for);
+        context.server.plane.channels().deliver_each(&SWITCH_MASTER, text_for);
     }
 }
 
@@ -50,9 +50,9 @@ fn message(name: &[u8], old: &Candidate, new: &Candidate) -> Bytes {
 /// master that no message ever revokes.
 pub(super) fn announce_present(server: &ServerState) -> Option<u64> {
     // Without a lease the state may be stale, and a client follows the last message of any node.
-    let epoch = server.keyspace.leased_epoch()?;
+    let epoch = server.node.leased_epoch()?;
     let mut announced = server.referrals.announced.0.lock();
-    let present = server.keyspace.roster();
+    let present = server.node.roster();
     announced.iter().for_each(|before| announce(server, before, &present));
     *announced = Some(present);
     Some(epoch)
@@ -61,7 +61,7 @@ pub(super) fn announce_present(server: &ServerState) -> Option<u64> {
 /// Publishes `+switch-master` to the subscribers on this node whose master differs between two states.
 fn announce(server: &ServerState, before: &Roster, after: &Roster) {
     let settings = server.front_end.configured.borrow().node.clone();
-    let channels = server.keyspace.channels();
+    let channels = server.plane.channels();
     if !settings.sentinel && settings.sentinel_listen.is_none()
         || channels.receivers(false, &SWITCH_MASTER) == 0
     {
@@ -122,7 +122,7 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::keyspace::ClientPlace;
+    use crate::frontend::node::ClientPlace;
     use crate::id::NodeId;
 
     #[test]

@@ -139,8 +139,7 @@ fn check_prefixes(present: &BTreeSet<Bytes>, new: &[Bytes]) -> Result<(), Refusa
 pub(super) fn tracking(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let options = Options::read(context, args, None)?;
     let Some(id) = options.sought else { return track(context, args, options) };
-    let keyspace = &context.server.keyspace;
-    if id == 0 || keyspace.redirects() || keyspace.front_ends().is_none_or(|it| it.others_up().is_empty()) {
+    if id == 0 || context.server.redirects() || context.server.plane.front_ends().others_up().is_empty() {
         return Err(NO_LISTENER.into());
     }
     if context.within.is_some() {
@@ -180,18 +179,18 @@ fn track(context: &mut Context<'_>, args: Args<'_>, options: Options) -> Handled
     }
     prefixes.extend(options.prefixes);
     let redirect = options.target.as_ref().map_or(0, |(id, _)| *id);
-    let (keyspace, client) = (&context.server.keyspace, &mut *context.client);
+    let (plane, client) = (&context.server.plane, &mut *context.client);
     let (tracker, chosen) = match client.caching.take() {
         Some(caching) => (caching.tracker, caching.chosen),
         None => {
             let inbox = Arc::clone(&client.registered.inbox);
-            (Tracker::new(keyspace.tracking(), client.id, inbox), false)
+            (Tracker::new(plane.tracking(), client.id, inbox), false)
         }
     };
     tracker.configure(options.target, (mode == Mode::Broadcast).then(|| prefixes.clone()));
     let no_loop = options.no_loop;
     client.caching = Some(Box::new(Caching { tracker, mode, no_loop, redirect, prefixes, chosen }));
-    keyspace.listen();
+    plane.listen();
     context.ok()
 }
 
@@ -288,7 +287,7 @@ pub(super) fn note_keys(context: &mut Context<'_>, command: &Command, args: Args
     if caching.wants_reads() && !reads.is_empty() || has_scripts {
         seen.read_at = caching.tracker.remember(&reads);
         if caching.mode != Mode::Broadcast {
-            context.server.keyspace.note_reads(&reads);
+            context.server.plane.note_reads(&reads);
         }
         seen.reads = reads;
     }

@@ -192,7 +192,7 @@ pub(super) fn exec(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
     let Some(queue) = context.client.queue.take() else { return Err(without_multi("EXEC")) };
     let watched = std::mem::take(&mut *std::mem::take(&mut context.client.watched).lock());
-    if context.server.keyspace.redirects() {
+    if context.server.redirects() {
         check_slots(&queue)?;
     }
     if queue.spoiled {
@@ -320,8 +320,8 @@ impl Execution {
         let server = context.server.clone();
         Reply::Then(Box::pin(async move {
             // Redis serves blocked clients before the next command, and they may change a watched key.
-            let blocking = server.keyspace.blocking().filter(|blocking| blocking.has_turns());
-            if let Some(blocking) = blocking.filter(|_| !watched.versions.is_empty()) {
+            let blocking = server.plane.blocking();
+            if blocking.has_turns() && !watched.versions.is_empty() {
                 blocking.after_turns().await;
             }
             let is_executed = collected.into_inner().execute(&server, watched).await;
@@ -353,7 +353,7 @@ fn show(context: &Context<'_>, begun: &[Begun]) {
     for Begun { command, args, called, client, .. } in begun {
         monitor::show_in(client.database.number(), context, command, args.as_args());
         if let Some(called) = called {
-            std::mem::take(&mut *called.lock()).record(context.server.monitors.as_deref());
+            std::mem::take(&mut *called.lock()).record(context.server.plane.monitors());
         }
     }
 }

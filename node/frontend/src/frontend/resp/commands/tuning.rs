@@ -89,7 +89,7 @@ async fn save(server: &ServerState, edits: Edits) -> Result<(), Refusal> {
         None => Err(failed(parameter.name, "only the cluster keeps it over restarts: set it with --all")),
     };
     let values = edits.iter().map(by_key).collect::<Result<_, _>>()?;
-    server.keyspace.save_settings(values).await.map_err(|error| format!("ERR {error}"))?;
+    server.node.save_settings(values).await.map_err(|error| format!("ERR {error}"))?;
     refresh(server, |tuned| tuned.by_client.retain(|name, _| edits.iter().all(|(of, _)| of.name != *name)));
     Ok(())
 }

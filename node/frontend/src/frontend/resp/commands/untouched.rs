@@ -13,7 +13,7 @@ use crate::kv::{Action, Answer, Operation, Outcome, Step, Transaction};
 
 /// Returns whether the nodes note the uses of the keys in a database.
 pub(super) fn notes_uses(server: &ServerState, database: u16) -> bool {
-    limit_of(server.keyspace.as_ref(), database).limit_bytes > 0
+    limit_of(&server.plane, database).limit_bytes > 0
 }
 
 /// Starts a read without a use of its keys.
@@ -22,7 +22,7 @@ pub(super) fn submit(server: &ServerState, Operation { key, action }: Operation)
     let mut transaction = match action {
         Action::Transaction(transaction) => transaction,
         // It is no use anyway.
-        Action::Inspect => return server.keyspace.submit(Operation { key, action }),
+        Action::Inspect => return server.plane.submit(Operation { key, action }),
         action => Transaction::of(Step::One(Operation { key: key.clone(), action })),
     };
     let mark = Operation { key: key.clone(), action: Action::Stamp { with_value: false } };
@@ -33,7 +33,7 @@ pub(super) fn submit(server: &ServerState, Operation { key, action }: Operation)
         }
         if is_transaction { answer } else { of_only_step(answer) }
     };
-    match server.keyspace.submit(Operation { key, action: Action::Transaction(transaction) }) {
+    match server.plane.submit(Operation { key, action: Action::Transaction(transaction) }) {
         Ticket::Ready(answer) => Ticket::Ready(without_mark(answer)),
         ticket => {
             let (sender, answer) = oneshot::channel();

@@ -76,7 +76,7 @@ pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if args.len() % 4 != 2 {
         return Err(wrong_arity("cask.load"));
     }
-    let correction = context.server.keyspace.correction();
+    let correction = context.server.plane.correction();
     let entry = |at: usize| {
         let number = |at| integer(args.get(at)).map(u64::try_from);
         let expiry_ms = number(at + 1)?.map_err(|_| "ERR an expiry must not be negative")?;

@@ -9,7 +9,7 @@ use caskade_engine::slots::{PARTITIONS, SLOTS};
 
 use super::context::{Context, Handled, later};
 use super::errors::{integer, timeout};
-use crate::frontend::keyspace::ClusterSlots;
+use crate::frontend::node::ClusterSlots;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 
@@ -40,12 +40,12 @@ pub(super) fn time_of_wait(text: &[u8]) -> Result<Duration, Refusal> {
 pub(super) fn wait(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let wanted = integer(args.get(1))?;
     let timeout = time_of_wait(args.get(2))?;
-    let (keyspace, partitions) = (context.server.keyspace.clone(), context.client.written.partitions());
+    let (node, partitions) = (context.server.node.clone(), context.client.written.partitions());
     let within_transaction = context.within.is_some();
     let waited = async move {
         let deadline = tokio::time::Instant::now() + timeout;
         loop {
-            let found = copies(&keyspace.cluster_slots(None), &partitions);
+            let found = copies(&node.cluster_slots(None), &partitions);
             if found >= wanted || within_transaction || tokio::time::Instant::now() >= deadline {
                 return Ok(found);
             }

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bodies::abort;
-use crate::data::{Listing, Reach, Workspace};
+use crate::data::{Listing, Plane, Reach, Workspace};
 use crate::databases::{Namespace, name_of};
-use crate::frontend::keyspace::Keyspace;
 use crate::frontend::resp::reply::{Refusal, Room};
 use crate::glob;
 use crate::kv::collection::Kind;
@@ -45,7 +44,7 @@ fn keep(mut page: ScanPage, memory: Grant) -> ScanPage {
 /// A selection of the keys of one database. Its functions return stored keys.
 #[derive(Clone)]
 pub(super) struct Walk {
-    pub(super) keyspace: Arc<dyn Keyspace>,
+    pub(super) plane: Arc<Plane>,
     pub(super) reach: Reach,
     pub(super) listing: Listing,
     pub(super) pattern: Option<Bytes>,
@@ -77,10 +76,8 @@ impl Walk {
     }
 
     async fn unreserved_page(&self, cursor: u64, limit: usize) -> Result<ScanPage, Refusal> {
-        let mut page = match self.reach {
-            Reach::Cluster => self.keyspace.scan_of(self.listing, cursor, limit).await?,
-            Reach::OwnPartitions => self.keyspace.scan_own(self.listing, cursor, limit).await?,
-        };
+        let mut page =
+            Box::pin(self.plane.walker().scan_within(self.reach, self.listing, cursor, limit)).await?;
         page.keys.retain(|key| self.has_name(key));
         Room::new(self.bytes_max).take_all(&page.keys)?;
         Ok(page)
@@ -118,8 +115,8 @@ impl Walk {
     /// Returns the number of all keys of the database.
     pub(super) async fn count(self) -> Result<u64, Failure> {
         match self.reach {
-            Reach::Cluster => self.keyspace.count_of(self.listing.namespace).await,
-            Reach::OwnPartitions => self.keyspace.count_own(self.listing.namespace).await,
+            Reach::Cluster => self.plane.walker().count_of(self.listing.namespace.stored).await,
+            Reach::OwnPartitions => self.plane.walker().count_own(self.listing.namespace.stored).await,
         }
     }
 

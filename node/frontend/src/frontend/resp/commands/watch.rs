@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, later};
 use super::errors::unfitting;
-use crate::frontend::keyspace::Keyspace;
+use crate::data::Plane;
 use crate::frontend::resp::parser::Args;
 use crate::frontend::resp::reply::Refusal;
 use crate::frontend::resp::watched::{Watched, Watches};
@@ -24,11 +24,11 @@ pub(super) fn watch(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         return Err("ERR WATCH inside MULTI is not allowed".into());
     }
     let watched = Arc::clone(&context.client.watched);
-    let keyspace = Arc::clone(&context.server.keyspace);
+    let plane = Arc::clone(&context.server.plane);
     let bytes_max = context.server.front_end.limits.message_bytes_max();
     let keys = new_keys(&watched.lock(), args, bytes_max);
     let added = async move {
-        let added = async { add(keyspace.as_ref(), &watched, &keys?).await };
+        let added = async { add(&plane, &watched, &keys?).await };
         // A client that ignores the error must not run its transaction unguarded.
         added.await.inspect_err(|_| watched.lock().is_incomplete = true)
     };
@@ -53,10 +53,10 @@ fn new_keys(watches: &Watches, args: Args<'_>, bytes_max: usize) -> Result<Vec<B
     Ok(keys.into_iter().map(Bytes::copy_from_slice).collect())
 }
 
-async fn add(keyspace: &dyn Keyspace, watched: &Watched, keys: &[Bytes]) -> Result<(), Refusal> {
+async fn add(plane: &Plane, watched: &Watched, keys: &[Bytes]) -> Result<(), Refusal> {
     let action =
-        if keyspace.uses_protocol_2() { Action::Stamp { with_value: false } } else { Action::Inspect };
-    let read = |key: &Bytes| keyspace.submit(Operation { key: key.clone(), action: action.clone() });
+        if plane.state().uses_protocol_2() { Action::Stamp { with_value: false } } else { Action::Inspect };
+    let read = |key: &Bytes| plane.submit(Operation { key: key.clone(), action: action.clone() });
     for keys in keys.chunks(IN_FLIGHT_MAX) {
         let tickets: Vec<_> = keys.iter().map(read).collect();
         for (key, ticket) in keys.iter().zip(tickets) {

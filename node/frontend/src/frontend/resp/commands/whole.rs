@@ -10,8 +10,7 @@ use caskade_engine::replicated::position_of;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::page_key;
 
-use crate::data::{LookBack, NewRecords};
-use crate::frontend::keyspace::Keyspace;
+use crate::data::{LookBack, NewRecords, Plane};
 use crate::kv::collection::{Head, PageWalk};
 use crate::kv::paged::{self, is_paged};
 use crate::kv::{Action, Entry, Failure, NewEntry, Operation, Outcome, Stop};
@@ -25,7 +24,7 @@ fn paged_len(record: &Record) -> u64 {
 
 /// Replaces the heads of strings in a page of the feed. Pages are overwritten in place, so a string that has
 /// changed since comes in its newer state, at the end. A later page has that record again.
-pub(super) async fn of_feed(keyspace: &dyn Keyspace, page: &mut NewRecords) -> Result<(), Failure> {
+pub(super) async fn of_feed(plane: &Plane, page: &mut NewRecords) -> Result<(), Failure> {
     let mut bytes = 0;
     for record in std::mem::take(&mut page.records) {
         if bytes > WHOLE_BYTES_MAX {
@@ -36,7 +35,7 @@ pub(super) async fn of_feed(keyspace: &dyn Keyspace, page: &mut NewRecords) -> R
             page.records.push(record);
             continue;
         }
-        let read = keyspace.submit(Operation { key: record.key.clone(), action: Action::ReadWhole });
+        let read = plane.submit(Operation { key: record.key.clone(), action: Action::ReadWhole });
         let present = if let Outcome::Entry(present) = read.wait().await? { present } else { None };
         page.digest.take_if(|_| present.as_ref().is_none_or(|present| present.version != record.version));
         if let Some(Entry { value, user_flags, expiry_ms, version }) = present {

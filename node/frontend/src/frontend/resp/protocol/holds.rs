@@ -9,7 +9,7 @@ impl Resp {
     pub(super) fn is_held(&mut self, command: Option<&'static Command>, pipeline: &Pipeline) -> bool {
         let (server, client, batch) = (self.server.as_ref(), &self.client, &self.batch);
         let need = || batch.current().map(|args| commands::need((server, client), command, args));
-        self.state_check.holds(server.keyspace.as_ref(), pipeline.read_at, || need().unwrap_or_default())
+        self.state_check.holds(server.node.as_ref(), pipeline.read_at, || need().unwrap_or_default())
             || command.is_some_and(|command| command.uses_databases) && !client.database.enter(&self.user)
     }
 
@@ -18,7 +18,7 @@ impl Resp {
     pub(super) async fn end_hold(&mut self, command: Option<&Command>) -> Option<Result<(), Failure>> {
         if self.state_check.is_holding() {
             self.user.leave();
-            return Some(self.state_check.wait(self.server.keyspace.as_ref()).await);
+            return Some(self.state_check.wait(self.server.node.as_ref()).await);
         }
         if command.is_none_or(|command| !command.uses_databases) {
             self.user.leave();

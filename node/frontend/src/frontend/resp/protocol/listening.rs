@@ -17,7 +17,7 @@ impl Resp {
     #[inline]
     pub(super) fn has_unchecked_messages(&self) -> bool {
         let has_messages = self.client.subscriber.as_ref().is_some_and(|it| it.waiting_bytes() > 0);
-        (has_messages || self.client.monitor.is_some()) && !self.server.keyspace.is_current()
+        (has_messages || self.client.monitor.is_some()) && !self.server.node.is_current()
     }
 
     /// Drops the messages of the client, and closes its connection.
@@ -33,7 +33,7 @@ impl Resp {
         }
         if let Some(monitor) = self.client.monitor.as_ref().filter(|_| !pipeline.is_output_full()) {
             let mut to = Encoder::new(&mut pipeline.output, self.client.protocol);
-            commands::write_sightings(monitor, self.server.keyspace.as_ref(), &mut to);
+            commands::write_sightings(monitor, self.server.node.as_ref(), &mut to);
         }
         let Some(subscriber) = &self.client.subscriber else { return };
         while !pipeline.is_output_full() {
