@@ -32,7 +32,6 @@ use crate::output::Output;
 use crate::waiting::repeat;
 
 /// Runs `caskctl` with the arguments of this process. `--version` prints `version`.
-#[doc(hidden)]
 pub fn main(version: &'static str) -> ExitCode {
     let args = args::parse(version);
     let result = tokio::runtime::Builder::new_multi_thread()

@@ -68,7 +68,6 @@ pub mod file_order;
 mod file_scan;
 mod file_stats;
 mod file_system;
-mod first_release;
 mod format;
 mod format_version;
 #[cfg(any(test, feature = "internals"))]
@@ -124,8 +123,6 @@ pub use crate::engine::Engine;
 pub use crate::error::{AppendError, OpenError, ReadError, StoreError};
 #[doc(hidden)]
 pub use crate::file_system::uring;
-#[doc(hidden)]
-pub use crate::first_release::*;
 pub use crate::format::HEAD;
 pub use crate::iter::Iter;
 #[doc(hidden)]

@@ -19,7 +19,6 @@ pub mod control;
 pub mod coordinator;
 mod first_release;
 #[cfg(any(test, feature = "internals"))]
-#[doc(hidden)]
 pub mod fuzz;
 pub mod lifecycle;
 pub mod member;
@@ -31,24 +30,16 @@ mod settings_tests;
 pub mod takeover;
 
 pub use caskade_api as api;
-#[doc(hidden)]
 pub use caskade_base::pool;
-#[doc(inline)]
 pub use caskade_base::{
     channels, clock, disk, documents, exchange, host, id, identity, machine, mutation, supervise, tracking,
 };
 use caskade_base::{databases, durable, reserve};
-#[doc(inline)]
 pub use caskade_cluster::{cluster, net, topology};
-#[doc(inline)]
 pub use caskade_config::{config, logging};
-#[doc(inline)]
 pub use caskade_data::data;
-#[doc(hidden)]
 pub use caskade_data::recovery;
 #[cfg(any(test, feature = "internals"))]
 use caskade_frontend::script;
-#[doc(inline)]
 pub use caskade_frontend::{access, frontend};
-#[doc(inline)]
 pub use caskade_kv as kv;

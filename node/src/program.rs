@@ -124,7 +124,6 @@ pub fn main() -> ExitCode {
 }
 
 /// Runs `caskd` as [`main`] does. `--version` prints `version`.
-#[doc(hidden)]
 pub fn main_with_version(version: &'static str) -> ExitCode {
     let line = arguments::take();
     fit_allocator();

@@ -159,22 +159,6 @@ fn the_files_and_folders_that_rules_name_exist() -> Result<()> {
 }
 
 #[test]
-fn inner_crates_of_the_node_log_under_its_name() -> Result<()> {
-    let others = ["node/Cargo.toml", "node/tracing/Cargo.toml", "node/client/Cargo.toml"];
-    let inner = |path: &&String| {
-        path.starts_with("node/") && path.ends_with("/Cargo.toml") && !others.contains(&path.as_str())
-    };
-    for path in FILES.iter().filter(inner) {
-        let named = |line: &str| line.starts_with("tracing.") || line.starts_with("tracing = { workspace");
-        ensure!(
-            !read(path)?.lines().any(named),
-            "{path}: take `tracing` from node/tracing, as node/base does"
-        );
-    }
-    Ok(())
-}
-
-#[test]
 fn pure_folders_do_no_io() -> Result<()> {
     let found = pieces(|source, piece| {
         let pure =

@@ -32,7 +32,6 @@ pub mod theme;
 pub mod update;
 pub mod view;
 
-#[doc(hidden)]
 pub use caskade_client::redis_flags;
 pub use caskade_client::{collected, login, private, target, units};
 pub use shell::{Options, frame, once, run};

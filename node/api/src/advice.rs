@@ -26,11 +26,9 @@ pub const REGAIN_RECORDS: &str =
 /// The remedy for a disk that is low on space.
 pub const FREE_SPACE: &str = "delete keys, enlarge the file system, or add a node";
 /// The remedy for writes that have too few copies.
-#[doc(hidden)]
 pub const MORE_COPIES: &str = "start the nodes that are down, add a witness (weight = 0), or accept one copy \
                                with min_replicas_to_write = 0";
 /// The remedy for writes that would reach only one machine.
-#[doc(hidden)]
 pub const OTHER_MACHINE: &str = "start a node or a witness (weight = 0) on another machine, or accept one \
                                  machine with min_replicas_to_write = 1";
 /// The remedy for a wall clock that differs from cluster time.
@@ -221,7 +219,6 @@ fn peer_address(member: &MemberStatus) -> Option<String> {
 }
 
 /// Returns `HOST:PORT` of one of these multiaddrs, preferably one that other machines reach.
-#[doc(hidden)]
 pub fn peer_address_among(multiaddrs: &[String]) -> Option<String> {
     let address = |multiaddr: &String| match multiaddr.split('/').collect::<Vec<_>>()[..] {
         ["", "ip6", host, "tcp", port, ..] => Some(format!("[{host}]:{port}")),

@@ -106,19 +106,16 @@ pub struct Task {
 
 impl Task {
     /// Returns whether a `caskctl` runs it. Such a task can last for days, and restores no copy.
-    #[doc(hidden)]
     pub fn is_of_tool(&self) -> bool {
         matches!(self.kind.as_str(), "import" | "move-database")
     }
 
     /// Returns whether its figures of progress mean anything. A tool that follows changes reports none.
-    #[doc(hidden)]
     pub fn has_progress(&self) -> bool {
         !self.is_of_tool() || self.partitions_total > 0
     }
 
     /// Returns whether it counts keys and bytes. A backup reports only its partitions.
-    #[doc(hidden)]
     pub fn counts_data(&self) -> bool {
         self.keys_done > 0 || self.keys_total > 0 || self.bytes_done > 0 || self.bytes_total > 0
     }

@@ -90,13 +90,11 @@ impl Status {
     }
 
     /// Returns the number of followers that a value of `min_replicas_to_write` demands.
-    #[doc(hidden)]
     pub fn followers_min(&self, value: &str) -> usize {
         value.parse().unwrap_or(self.min_replicas_auto)
     }
 
     /// Returns the number of followers that a write can have on these members.
-    #[doc(hidden)]
     pub fn followers_among<'a>(&self, members: impl Iterator<Item = &'a MemberStatus>) -> usize {
         let (with_data, witnesses): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
             members.partition(|it| it.weight > 0);
@@ -107,7 +105,6 @@ impl Status {
 
     /// Returns whether the default of `min_replicas_to_write` refuses writes because only these members run,
     /// and share one of the cluster's machines.
-    #[doc(hidden)]
     pub fn lacks_second_machine<'a>(&self, mut members: impl Iterator<Item = &'a MemberStatus>) -> bool {
         let Some(first) = members.next().filter(|it| !it.machine.is_empty()) else { return false };
         self.min_replicas_auto > 0 && members.all(|it| it.machine == first.machine)

@@ -55,14 +55,12 @@ pub struct Databases {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     moved_ms: BTreeMap<u16, u64>,
     /// By number, the amount by which the versions that clients see exceed the stored ones.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub version_offsets: BTreeMap<u16, u64>,
 }
 
 impl Databases {
     /// Returns the times of the last swap and moves. Nodes store them as cluster time, and reply Unix time.
-    #[doc(hidden)]
     pub fn times_ms(&mut self) -> impl Iterator<Item = &mut u64> {
         self.moved_ms.values_mut().chain([&mut self.swapped_ms])
     }
@@ -73,7 +71,6 @@ impl Databases {
     }
 
     /// Returns the amount by which the versions that clients see in a database exceed the stored ones.
-    #[doc(hidden)]
     pub fn version_offset(&self, number: u16) -> u64 {
         self.version_offsets.get(&number).copied().unwrap_or(0)
     }
@@ -147,7 +144,6 @@ impl Databases {
     }
 
     /// Begins to move a database into an empty spare one. If a move has begun, only gives it a new pass.
-    #[doc(hidden)]
     pub fn begin_move(&mut self, database: u16, spare: u16) {
         if self.moving.is_none() {
             self.place(spare, !self.is_together(database));
@@ -158,7 +154,6 @@ impl Databases {
     }
 
     /// Gives the clients of the moving database its new copy. Both numbers keep their lasting names.
-    #[doc(hidden)]
     pub fn switch_move(&mut self, now_ms: u64) {
         let Some(moving) = self.moving.filter(|moving| !moving.is_switched) else { return };
         let names = [moving.database, moving.spare].map(|number| (number, self.lasting(number)));
@@ -173,7 +168,6 @@ impl Databases {
     }
 
     /// Ends the move, and spreads its spare database, which is empty.
-    #[doc(hidden)]
     pub fn end_move(&mut self, now_ms: u64) {
         if let Some(moving) = self.moving.take() {
             self.place(moving.spare, false);

@@ -18,7 +18,6 @@ pub struct Position {
 
 impl Position {
     /// Returns whether a horizon hides changes after this position.
-    #[doc(hidden)]
     pub fn is_passed_by(self, horizon: u64) -> bool {
         horizon > self.after.max(self.horizon)
     }

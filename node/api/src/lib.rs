@@ -8,10 +8,8 @@
 //!
 //! [`saved`] decodes the text files of users, and [`escape`] prepares their text for terminals and logs.
 
-#[doc(hidden)]
 pub mod advice;
 mod answers;
-#[doc(hidden)]
 pub mod arguments;
 pub mod backlog;
 pub mod capacity;
@@ -29,24 +27,20 @@ pub mod machine;
 pub mod manual;
 mod naming;
 mod own;
-#[doc(hidden)]
 pub mod pacer;
 mod part;
 #[cfg(feature = "password")]
 pub mod password;
-#[doc(hidden)]
 pub mod pressure;
 pub mod rdb;
 pub mod saved;
 mod size;
-#[doc(hidden)]
 pub mod sorting;
 mod text;
 
 pub use answers::*;
 pub use condition::NodeCondition;
 pub use health::{CLOCK_OFFSET_MS_MAX, Condition, DISK_OVERDUE, DISK_SLOW, Health};
-#[doc(hidden)]
 pub use naming::name_order;
 pub use own::{KeyHistory, KeyVersion, LoadHistory, PartitionLoads, SettingValue, StoreFile};
 pub use part::{EXIT_NO_MEMBER, EXIT_PART_ENDED, Part};

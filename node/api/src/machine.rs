@@ -30,7 +30,6 @@ pub fn read(process: &Path, data_dir: &Path) -> io::Result<Machine> {
 }
 
 /// Returns the memory that this process may use by its machine, its control groups and its rlimits, in bytes.
-#[doc(hidden)]
 pub fn memory_limit() -> Option<u64> {
     // These count address space, of which the allocator and the threads reserve more than they use.
     let usable = |bytes: u64| (bytes.saturating_sub(RESERVED_BYTES) / 2).max(bytes / 4);

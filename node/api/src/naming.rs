@@ -76,7 +76,6 @@ impl Status {
 }
 
 /// Returns the key by which lists order the names of nodes: `node2` precedes `node10`.
-#[doc(hidden)]
 pub fn name_order(name: &str) -> String {
     let runs = name.as_bytes().chunk_by(|one, other| one.is_ascii_digit() == other.is_ascii_digit());
     let padded = |run: &[u8]| {

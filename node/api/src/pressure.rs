@@ -60,7 +60,6 @@ pub struct Pressure {
 /// The uses of a node's memory. Nodes exchange them from peer protocol 6 on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct MemoryUses {
     /// An estimate of the index of its keys.
     pub index_bytes: u64,

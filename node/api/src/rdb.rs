@@ -25,7 +25,6 @@ pub(crate) const STRING: u8 = 0;
 /// Version of the format for strings: that of Redis 2.6, which all later ones read.
 pub const VERSION: u16 = 6;
 /// The name of the type of a set whose members have expiries.
-#[doc(hidden)]
 pub const EXPIRING_SET: &str = "set with expiring members";
 /// First bytes of the encodings of integers and compressed strings.
 const INT_8: u8 = 0xc0;
@@ -71,7 +70,6 @@ impl RdbEncoder {
     }
 
     /// Returns the bytes of a library of functions.
-    #[doc(hidden)]
     pub fn library(&mut self, code: &[u8]) -> Vec<u8> {
         let mut out = vec![0xf5];
         put_string(&mut out, code);

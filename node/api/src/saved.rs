@@ -8,11 +8,9 @@ use std::io::{self, ErrorKind, Read};
 use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 
 /// The content of a file, in UTF-8 if it was in UTF-16.
-#[doc(hidden)]
 pub type Reader<R> = DecodeReaderBytes<R, Vec<u8>>;
 
 /// Returns the content of a file or a pipe, as it arrives.
-#[doc(hidden)]
 pub fn reader<R: Read>(input: R) -> Reader<R> {
     DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)
 }
@@ -50,7 +48,6 @@ pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
 ///
 /// # Errors
 /// Its lines end with CR alone.
-#[doc(hidden)]
 pub fn check_line_ends(text: &[u8]) -> io::Result<()> {
     if !text.contains(&b'\n') && text.trim_ascii_end().contains(&b'\r') {
         return Err(io::Error::new(ErrorKind::InvalidData, "its lines end with CR; save it with LF or CRLF"));

@@ -44,13 +44,11 @@ pub struct Message {
 
 impl Message {
     /// Creates the report that a node did not get a message which was published `age` ago.
-    #[doc(hidden)]
     pub fn gap(age: Duration) -> Self {
         Self { sharded: true, channel: Bytes::from_static(GAPS), text: age.as_millis().to_string().into() }
     }
 
     /// Returns whether this is such a report, which only nodes may send.
-    #[doc(hidden)]
     pub fn is_gap(&self) -> bool {
         self.sharded && self.channel == GAPS
     }
@@ -167,7 +165,6 @@ impl Delivery {
 
 impl Channels {
     /// Creates channels whose waiting messages count in a pool.
-    #[doc(hidden)]
     pub fn within(pool: &Arc<Pool>) -> Self {
         Self(Mutex::default(), Arc::clone(pool))
     }
@@ -222,7 +219,6 @@ impl Channels {
 
     /// Gives each subscription of a channel on this node a text of its own, or none. `text_for` gets the id
     /// of the connection, and whether it subscribes by a pattern.
-    #[doc(hidden)]
     pub fn deliver_each(&self, channel: &Bytes, text_for: impl Fn(u64, bool) -> Option<Bytes>) {
         let subscriptions = self.0.lock();
         self.make_room(&subscriptions);
@@ -235,13 +231,11 @@ impl Channels {
     }
 
     /// Ends the subscribers of a message that cannot be given to them in its order.
-    #[doc(hidden)]
     pub fn end_receivers(&self, message: &Message) {
         self.0.lock().reached(message.sharded, &message.channel).for_each(|(_, inbox)| inbox.end());
     }
 
     /// Ends the subscribers that may have missed a message which was published `age` ago.
-    #[doc(hidden)]
     pub fn end_subscribers(&self, age: Duration) {
         let (now, subscriptions) = (Instant::now(), self.0.lock());
         let inboxes = subscriptions.by_topic.values().flat_map(BTreeMap::values);
@@ -268,7 +262,6 @@ impl Channels {
     }
 
     /// Returns the patterns that have subscribers on this node.
-    #[doc(hidden)]
     pub fn pattern_names(&self) -> Vec<Bytes> {
         let subscriptions = self.0.lock();
         let topics = subscriptions.by_topic.range(Topic::Pattern(Bytes::new())..).map(|(topic, _)| topic);
@@ -278,7 +271,6 @@ impl Channels {
     }
 
     /// Returns the number of the subscriptions on this node that a message to a channel would reach.
-    #[doc(hidden)]
     pub fn receivers(&self, sharded: bool, channel: &Bytes) -> usize {
         if sharded {
             return self.subscribers(&Topic::Shard(channel.clone()));
@@ -317,7 +309,6 @@ impl Subscriber {
     }
 
     /// Creates the subscriber of the connection with this id, without subscriptions.
-    #[doc(hidden)]
     pub fn of_client(channels: &Arc<Channels>, client: u64) -> Self {
         let mut subscriptions = channels.0.lock();
         subscriptions.next += 1;
@@ -401,13 +392,11 @@ impl Subscriber {
     }
 
     /// Returns the number of the messages that have not been taken.
-    #[doc(hidden)]
     pub fn waiting(&self) -> usize {
         self.inbox.waiting.lock().deliveries.len()
     }
 
     /// Drops those of them whose subscriptions have ended.
-    #[doc(hidden)]
     pub fn drop_unwanted(&self) {
         let mut waiting = self.inbox.waiting.lock();
         waiting.deliveries.retain(|Delivery { pattern, message }| {

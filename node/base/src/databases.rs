@@ -178,7 +178,6 @@ pub struct Directory {
 }
 
 /// The declaration that a connection's only command in flight touches no key until this is dropped.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Excuse<'a>(&'a Directory);
 
@@ -250,7 +249,6 @@ impl Directory {
 
     /// Exempts the calling command from [`Directory::settle`], so that it can hold the numbering itself. Its
     /// connection must be inside. The numbering may change meanwhile.
-    #[doc(hidden)]
     pub fn excuse(&self) -> Excuse<'_> {
         let _users = self.users.lock();
         self.excused.fetch_add(1, Ordering::Relaxed);

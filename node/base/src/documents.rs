@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::settings::SharedSettings;
 use crate::id::{Epoch, NodeId};
 
@@ -41,10 +40,8 @@ pub enum DocumentName {
 
 impl DocumentName {
     /// The numbering of the databases.
-    #[doc(hidden)]
     pub const DATABASES: Self = Self::Part { number: 16, node: None };
     /// The limits of the databases. Only written under version 3 of the peer protocol.
-    #[doc(hidden)]
     pub const LIMITS: Self = Self::Part { number: 17, node: None };
 
     /// Returns the content of the document, for messages.

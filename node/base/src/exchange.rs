@@ -19,7 +19,6 @@ use crate::kv::{Answer, Failure};
 use crate::pool::Arrival;
 
 /// A thread or task that sleeps while it has nothing to do, or a queue that is sent at the end of a batch.
-#[doc(hidden)]
 pub trait Sleeper: Send + Sync + 'static {
     /// Wakes it. Must be cheap if it is awake.
     fn wake(&self);
@@ -51,7 +50,6 @@ struct Batch {
 }
 
 /// Wakes a sleeper: now, or at the end of this thread's batch.
-#[doc(hidden)]
 pub fn wake<S: Sleeper>(sleeper: &Arc<S>) {
     let calls = BATCH.with_borrow_mut(|batch| {
         let Batch { sleepers, calls } = batch.as_mut()?;
@@ -102,7 +100,6 @@ fn begin_next_batch() {
 
 /// The mail of a thread of clients: answers that other threads left for its connections.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct Home {
     mail: Mutex<Vec<(oneshot::Sender<Answer>, Answer)>>,
     /// Signals mail, or wake-ups that were put off.
@@ -112,7 +109,6 @@ pub struct Home {
 impl Home {
     /// Makes the present thread one of clients, and serves it: delivers its mail and ends its batches. Never
     /// returns. The thread must poll no tasks but those of one runtime.
-    #[doc(hidden)]
     pub async fn run() {
         let home = Arc::new(Self::default());
         HOME.set(Some(Arc::clone(&home)));
@@ -131,7 +127,6 @@ impl Home {
     }
 
     /// Returns whether the present thread is one of clients.
-    #[doc(hidden)]
     pub fn exists() -> bool {
         HOME.with_borrow(Option::is_some)
     }
@@ -148,7 +143,6 @@ impl Sleeper for Home {
 }
 
 /// Sends the answer to an operation to the task that waits for it.
-#[doc(hidden)]
 pub struct AnswerSender {
     channel: oneshot::Sender<Answer>,
     /// The mail of the thread on which the task runs. `None`: it is no thread of clients.
@@ -159,7 +153,6 @@ pub struct AnswerSender {
 
 impl AnswerSender {
     /// Creates a sender for a task of this thread.
-    #[doc(hidden)]
     #[inline]
     pub fn new() -> (Self, oneshot::Receiver<Answer>) {
         let (channel, answer) = SPARE.take().unwrap_or_else(oneshot::channel);
@@ -167,20 +160,17 @@ impl AnswerSender {
     }
 
     /// Takes back a sender that was not used, with its receiver.
-    #[doc(hidden)]
     #[inline]
     pub fn give_back(self, answer: oneshot::Receiver<Answer>) {
         SPARE.set(Some((self.channel, answer)));
     }
 
     /// Returns whether nobody waits for the answer any more.
-    #[doc(hidden)]
     pub fn is_closed(&self) -> bool {
         self.channel.is_closed()
     }
 
     /// Sends the answer. Does nothing if the client has disconnected.
-    #[doc(hidden)]
     pub fn send(self, answer: Answer) {
         match self.home {
             Some(home) if !home.is_here() => {
@@ -231,7 +221,6 @@ impl Ticket {
 }
 
 /// Returns the failure that a dropped sender means.
-#[doc(hidden)]
 pub fn abandoned() -> Failure {
     Failure::Unknown("the node gave the operation up before it was answered".to_owned())
 }

@@ -17,7 +17,6 @@ use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{AbortHandle, JoinError};
 
-#[doc(hidden)]
 pub use self::heavy::Heavy;
 use crate::clock;
 use crate::supervise::{Part, Supervisor, Task};
@@ -36,19 +35,16 @@ pub trait Machine: Send + Sync + 'static {
     /// Wraps a task so that it makes no progress while the machine is paused, nor after it died.
     fn guard(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
     /// Returns a number that follows from the seed of the simulation.
-    #[doc(hidden)]
     fn random(&self) -> u64 {
         0
     }
     /// Returns the time that this computation takes. Virtual time stands still while a task computes.
-    #[doc(hidden)]
     fn time_of(&self, _work: Work) -> Duration {
         Duration::ZERO
     }
 }
 
 /// A computation whose time a simulated machine chooses.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     /// The instructions of a script between two checks of its time.
@@ -127,14 +123,12 @@ impl Host {
     }
 
     /// Returns the machine, if it is simulated.
-    #[doc(hidden)]
     #[inline]
     pub fn simulation(&self) -> Option<&dyn Machine> {
         self.machine.as_deref()
     }
 
     /// Starts a task like [`Host::spawn`], on the caller's runtime.
-    #[doc(hidden)]
     pub fn spawn_here(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.supervisor.watched(task);
         match &self.machine {
@@ -147,7 +141,6 @@ impl Host {
     ///
     /// # Errors
     /// It has panicked, or the runtime ends.
-    #[doc(hidden)]
     pub async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -158,7 +151,6 @@ impl Host {
     }
 
     /// Starts work that waits for the disk, on a thread of its own. Callable from any thread.
-    #[doc(hidden)]
     pub fn spawn_reader(&self, work: impl FnOnce() + Send + 'static) {
         if self.machine.is_none() {
             // The task is ready when it is first polled.
@@ -180,7 +172,6 @@ impl Host {
 }
 
 /// Returns the time of the runtime's timers, which is virtual in a simulation.
-#[doc(hidden)]
 #[inline]
 pub fn instant() -> std::time::Instant {
     tokio::time::Instant::now().into_std()
@@ -189,7 +180,6 @@ pub fn instant() -> std::time::Instant {
 /// Runs `work`, which waits for the disk, on the calling thread. A worker of the node's runtime first hands
 /// its tasks to another thread: otherwise links, leases and timers could all wait for that disk. A runtime of
 /// one thread (clients, simulation) has no other thread, and waits.
-#[doc(hidden)]
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

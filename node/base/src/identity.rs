@@ -202,18 +202,15 @@ impl ClusterSecret {
         (trimmed.len() >= SECRET_BYTES_MIN).then(|| Self { main: trimmed.to_vec(), second: None })
     }
 
-    #[doc(hidden)]
     pub fn expose(&self) -> &[u8] {
         &self.main
     }
 
     /// Returns the secret that also accepts `second`; `None` if both are equal.
-    #[doc(hidden)]
     pub fn with_second(self, second: Self) -> Option<Self> {
         (self.main != second.main).then_some(Self { main: self.main, second: Some(second.main) })
     }
 
-    #[doc(hidden)]
     pub fn expose_second(&self) -> Option<&[u8]> {
         self.second.as_deref()
     }
@@ -252,7 +249,6 @@ fn read_limited(path: &Path) -> Result<Vec<u8>, IdentityError> {
 }
 
 /// Replaces the content of `path` atomically: after a crash the file has its old content or all of the new.
-#[doc(hidden)]
 pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), IdentityError> {
     durable::replace(path, bytes).map(drop).map_err(io_error("write", path))
 }

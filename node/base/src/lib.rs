@@ -16,9 +16,7 @@ pub mod id;
 pub mod identity;
 pub mod machine;
 pub mod mutation;
-#[doc(hidden)]
 pub mod platform;
-#[doc(hidden)]
 pub mod pool;
 pub mod reserve;
 pub mod supervise;

@@ -23,13 +23,11 @@ pub fn memory() -> Memory {
 }
 
 /// Sets whether the system may give this process further huge pages.
-#[doc(hidden)]
 pub fn allow_huge_pages(allows: bool) {
     platform::allow_huge_pages(allows);
 }
 
 /// Returns whether this process has a limit of its address space, and lets further threads save it then.
-#[doc(hidden)]
 pub fn fit_address_space() -> bool {
     getrlimit(Resource::As).current.inspect(|_| platform::save_address_space()).is_some()
 }
@@ -37,7 +35,6 @@ pub fn fit_address_space() -> bool {
 static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the highest [`Memory::own`] that was read so far. A node reads it each second.
-#[doc(hidden)]
 pub fn peak_memory() -> u64 {
     PEAK_BYTES.load(Ordering::Relaxed)
 }

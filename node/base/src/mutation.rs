@@ -371,7 +371,6 @@ pub fn plant(mutation: Mutation) {
 }
 
 /// Returns whether `plant` has activated the bug.
-#[doc(hidden)]
 #[inline]
 pub fn planted(mutation: Mutation) -> bool {
     mutation.is_planted()

@@ -83,13 +83,11 @@ impl Invalid {
 
 impl Inbox {
     /// Creates the inbox for a connection of another node.
-    #[doc(hidden)]
     pub fn relayed_by(relay: &Arc<Notify>) -> Self {
         Self { relay: Some(Arc::clone(relay)), ..Self::default() }
     }
 
     /// Adds the invalid keys of a client of another node; `None`: all keys.
-    #[doc(hidden)]
     pub fn add_redirected(&self, keys: Option<Vec<Bytes>>) {
         self.change(|waiting| {
             waiting.is_redirected = true;
@@ -101,13 +99,11 @@ impl Inbox {
     }
 
     /// Notes that the client which should have got the invalidations is gone.
-    #[doc(hidden)]
     pub fn lose_target(&self, id: u64) {
         self.change(|waiting| waiting.lost_target = Some(id));
     }
 
     /// Returns whether the connection has ended.
-    #[doc(hidden)]
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }

@@ -5,15 +5,12 @@
 //! [`stream`] opens a connection without the client library. [`scan`] asks for the keys of all nodes.
 
 pub mod collected;
-#[doc(hidden)]
 pub mod key_names;
 pub mod login;
 pub mod private;
-#[doc(hidden)]
 pub mod redis_flags;
 pub mod ring;
 pub mod scan;
-#[doc(hidden)]
 pub mod slots;
 pub mod stream;
 mod surroundings;

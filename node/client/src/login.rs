@@ -75,7 +75,6 @@ pub struct Login {
     program: Option<&'static str>,
     /// Whether connections declare their requests as background work.
     is_background: bool,
-    #[doc(hidden)]
     pub surroundings: Option<Arc<dyn Surroundings>>,
 }
 
@@ -172,7 +171,6 @@ impl LoginArgs {
 
 impl Login {
     /// Returns a login without a user, in other surroundings.
-    #[doc(hidden)]
     pub fn within(surroundings: impl Surroundings + 'static) -> Self {
         Self { surroundings: Some(Arc::new(surroundings)), ..Self::default() }
     }
@@ -213,7 +211,6 @@ impl Login {
     }
 
     /// Returns the same login for another program than `caskctl`.
-    #[doc(hidden)]
     pub fn of_program(&self, name: &'static str) -> Self {
         Self { program: Some(name), ..self.clone() }
     }
@@ -371,7 +368,6 @@ fn read_line() -> anyhow::Result<String> {
 }
 
 /// Returns the cryptography of TLS connections.
-#[doc(hidden)]
 #[expect(deprecated, reason = "ring builds everywhere with only a C compiler: see deny.toml")]
 pub fn crypto() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())

@@ -10,7 +10,6 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// The servers and the clock that a program has in place of the real ones.
-#[doc(hidden)]
 pub trait Surroundings: Send + Sync + std::panic::RefUnwindSafe {
     /// Connects to a server.
     fn open(&self, host: &str, port: u16) -> io::Result<Box<dyn Stream>>;

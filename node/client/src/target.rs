@@ -139,7 +139,6 @@ pub struct TargetArgs {
     given: Option<Box<Target>>,
 }
 
-#[doc(hidden)]
 impl From<Target> for TargetArgs {
     fn from(target: Target) -> Self {
         Self { given: Some(Box::new(target)), ..Self::default() }

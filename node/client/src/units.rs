@@ -51,7 +51,6 @@ pub fn bytes_per_s(value: f64) -> String {
 }
 
 /// Formats where the memory of a node is.
-#[doc(hidden)]
 pub fn memory_uses(uses: &MemoryUses) -> String {
     let [index, requests, pool, awaited] =
         [uses.index_bytes, uses.requests_bytes, uses.pool_bytes, uses.waiting_bytes]

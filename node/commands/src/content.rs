@@ -8,7 +8,6 @@ use caskade_kv::{Correction, NewEntry, Stop};
 pub use crate::elements::Elements;
 use crate::elements::unfitting;
 use crate::hash::fields;
-#[doc(hidden)]
 pub use crate::hash::fields::fields_due_before;
 use crate::list::layout;
 
@@ -59,7 +58,6 @@ pub fn len(collection: &Collection<'_>) -> u64 {
 }
 
 /// Returns the value of a record after the deadlines of its fields have moved.
-#[doc(hidden)]
 pub fn shifted_value(value: &Bytes, user_flags: u64, by: Correction) -> Bytes {
     let has_moved = by != Correction::NONE && user_flags == Kind::Hash.flags();
     let Some(mut head) = has_moved.then(|| Head::decode(value)).flatten() else { return value.clone() };
@@ -68,7 +66,6 @@ pub fn shifted_value(value: &Bytes, user_flags: u64, by: Correction) -> Bytes {
 }
 
 /// Returns a record with Unix times, as programs outside the cluster get it.
-#[doc(hidden)]
 pub fn in_unix_time(record: &Record, correction: Correction) -> Record {
     Record {
         value: record.value.as_ref().map(|value| shifted_value(value, record.user_flags, correction)),
@@ -79,7 +76,6 @@ pub fn in_unix_time(record: &Record, correction: Correction) -> Record {
 }
 
 /// Returns the entry to store for one with Unix times.
-#[doc(hidden)]
 pub fn in_cluster_time(entry: &NewEntry, correction: Correction) -> NewEntry {
     NewEntry {
         value: shifted_value(&entry.value, entry.user_flags, correction.reversed()),

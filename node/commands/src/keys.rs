@@ -130,7 +130,6 @@ impl KeySpec {
     }
 
     /// Returns the access that a user needs to the keys.
-    #[doc(hidden)]
     pub const fn access(&self) -> KeyAccess {
         match (self.flags & ACCESS != 0, self.flags & (UPDATE | INSERT | DELETE) != 0) {
             (false, false) => KeyAccess::None,
@@ -353,7 +352,6 @@ impl Keys {
 
 impl Spec {
     /// Returns the specification of the command's only key, if these arguments need less than the row states.
-    #[doc(hidden)]
     pub fn narrowed_key(&self, args: impl Arguments) -> Option<KeySpec> {
         // These options of SET reveal something about the present value.
         let reads = |index| ["get", "ifeq", "ifne", "ifdeq", "ifdne"].iter().any(|it| is(args.at(index), it));

@@ -8,7 +8,6 @@
 
 pub mod acl;
 pub mod arguments;
-#[doc(hidden)]
 pub mod bit_sets;
 pub mod bits;
 pub mod blocking;
@@ -33,7 +32,6 @@ pub mod scan;
 #[cfg(test)]
 mod series_tests;
 mod set;
-#[doc(hidden)]
 pub mod set_options;
 pub mod sort;
 mod sorted_set;

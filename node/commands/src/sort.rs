@@ -68,7 +68,6 @@ pub fn candidates(request: &Request, is_of_script: bool) -> Call {
 }
 
 /// Returns the call that replies a lower bound of the keys that the patterns name. It reads no page.
-#[doc(hidden)]
 pub fn fewest_keys(request: &Request) -> Call {
     call_with(FEWEST_KEYS, request, false, Named::default())
 }

@@ -28,7 +28,6 @@ pub enum Kind {
 
 /// The state that a command without keys shows or changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Scope {
     /// That of the connection which sends it.
     Connection,
@@ -72,7 +71,6 @@ pub struct Spec {
     /// The release of Redis that added the command, if it is newer than 7.2; else empty.
     pub since: &'static str,
     /// `None` if it has keys or subcommands, which determine that.
-    #[doc(hidden)]
     pub scope: Option<Scope>,
 }
 
@@ -152,7 +150,6 @@ impl Spec {
     }
 
     /// Sets the scope of a command without keys.
-    #[doc(hidden)]
     pub const fn of(self, scope: Scope) -> Self {
         Self { scope: Some(scope), ..self }
     }

@@ -6,7 +6,6 @@
 
 pub mod data;
 mod partition;
-#[doc(hidden)]
 pub mod recovery;
 
 use caskade_api as api;
@@ -17,5 +16,4 @@ use caskade_base::{channels, databases, disk, documents, exchange, host, id, mut
 use caskade_cluster::fuzz;
 use caskade_cluster::{cluster, net};
 use caskade_kv as kv;
-#[doc(hidden)]
 pub use partition::stopped;

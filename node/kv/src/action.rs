@@ -62,7 +62,6 @@ pub enum Condition {
 
 impl Condition {
     /// Returns whether a write may replace this value; `None`: the key is absent.
-    #[doc(hidden)]
     #[inline]
     pub fn holds(&self, value: Option<&Bytes>) -> bool {
         match self {
@@ -203,7 +202,6 @@ pub enum Action {
     /// A transaction with a receipt, or the end of a receipt. Protocol 2.
     Once(#[serde(deserialize_with = "crate::nesting::bounded")] Box<Once>),
     /// Reads as [`Action::ReadRecord`] does, but a string in pages as a plain one. Protocol 3.
-    #[doc(hidden)]
     ReadWhole,
 }
 
@@ -263,7 +261,6 @@ impl Action {
     }
 
     /// Returns whether the action concerns the key of its operation only.
-    #[doc(hidden)]
     #[inline]
     pub fn is_of_one_key(&self) -> bool {
         !matches!(
@@ -273,7 +270,6 @@ impl Action {
     }
 
     /// Returns whether the action concerns one key and never writes.
-    #[doc(hidden)]
     #[inline]
     pub fn reads_one_key(&self) -> bool {
         self.is_of_one_key() && !self.writes()
@@ -281,7 +277,6 @@ impl Action {
 
     /// Returns whether one record may have the effects of this write and of others. Not where the client uses
     /// the version of the record later: as a fencing token, or for a compare-and-set.
-    #[doc(hidden)]
     #[inline]
     pub fn shares_record(&self) -> bool {
         matches!(
@@ -302,7 +297,6 @@ impl Action {
     }
 
     /// Returns whether a reading action writes all the same if it finds the key in this state.
-    #[doc(hidden)]
     #[inline]
     pub fn marks(&self, entry: &Entry) -> bool {
         matches!(self, Self::Fetch(_)) && Fetch::wins_stale(entry)
@@ -311,7 +305,6 @@ impl Action {
     /// Returns the action with every relative time made absolute by adding it to `now_ms`.
     ///
     /// Only the planted bug `EntryNodeClock` calls this: normally the primary adds relative times.
-    #[doc(hidden)]
     #[inline]
     pub fn anchored(mut self, now_ms: u64) -> Self {
         let anchor = |deadline: &mut Deadline| *deadline = Deadline::At(deadline.at_ms(now_ms));

@@ -21,13 +21,11 @@ pub const SHORT_COST_MAX: u64 = 8 << 20;
 
 impl Failure {
     /// Returns the refusal of long work.
-    #[doc(hidden)]
     pub fn long() -> Self {
         Self::Refused(Refused::LONG.0.into())
     }
 
     /// Returns whether an evaluation has ended because it is long. Nothing was done.
-    #[doc(hidden)]
     pub fn is_long(&self) -> bool {
         matches!(self, Self::Refused(text) if text == Refused::LONG.0)
     }

@@ -25,14 +25,11 @@ pub(crate) use self::copy::{NoPages, give, load};
 pub use self::element::{Element, EntryId};
 pub use self::head::{Anchor, Head, Kind, Paging, Stage};
 pub use self::near::pages_near;
-#[doc(hidden)]
 pub use self::patch::{PATCH_BYTES_MAX, PATCH_PAGES_MAX, Patch, Patched, patch};
 pub use self::records::{add_content, needs_types};
-#[doc(hidden)]
 pub use self::scrap::Scrap;
 pub(crate) use self::unsaved::Unsaved;
 use crate::tree::Pages;
-#[doc(hidden)]
 pub use crate::tree::{InnerPages, is_leaf_page};
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
 pub use crate::varint::{pack, unpack};

@@ -60,7 +60,6 @@ pub struct Expected {
 
 impl Expected {
     /// Creates the list for a reader of the disk.
-    #[doc(hidden)]
     pub fn with_ranges() -> Self {
         Self { has_ranges: true, ..Self::default() }
     }
@@ -87,12 +86,10 @@ pub struct Draft {
     pub(super) budget: Budget,
     pub(super) footprint: Footprint,
     /// Bytes of the steps' arguments. Their connection has reserved the memory for writing them.
-    #[doc(hidden)]
     pub prepaid_bytes: u64,
     /// Whether a plain string may get pages.
     pub divides_strings: bool,
     /// The cache for a transaction that only reads.
-    #[doc(hidden)]
     pub inner_pages: Option<std::sync::Arc<InnerPages>>,
     /// The large copies so far, whose pages the caller has to stage. `None`: it cannot, so they are refused.
     pub originals: Option<Originals>,
@@ -145,7 +142,6 @@ impl Draft {
     }
 
     /// Lets the further steps ask for their memory, and fail as [long](crate::Failure::is_long) without it.
-    #[doc(hidden)]
     pub fn set_meter(&mut self, meter: Arc<dyn DraftMeter>) {
         self.footprint.meter = Some(meter);
     }

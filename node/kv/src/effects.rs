@@ -16,7 +16,6 @@ pub struct At {
     /// Maximum length of a new value, bytes.
     pub value_bytes_max: u64,
     /// Distance of the times that clients name from cluster time.
-    #[doc(hidden)]
     pub correction: Correction,
 }
 

@@ -297,7 +297,6 @@ fn carry_out(fields: &[Field], live: Option<&Entry>, at: &At) -> Evaluated {
 
 /// Returns the events of an action with this effect, in Redis's order. `live`: the state of the key before
 /// it, `None` if the key was absent or expired.
-#[doc(hidden)]
 pub fn events(action: &Action, live: Option<&Entry>, effect: &Effect) -> impl Iterator<Item = Event> + use<> {
     let is_new = live.is_none() && matches!(effect, Effect::Write { .. });
     is_new.then_some(Event::New).into_iter().chain(named(action, live, effect).iter().copied())

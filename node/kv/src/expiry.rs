@@ -40,7 +40,6 @@ impl Deadline {
 
 /// The milliseconds by which Unix time, which clients see, is ahead of cluster time, which records hold. It
 /// is 0 unless the wall clocks were set while the cluster ran; see `docs/cluster-time.md`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Correction(pub i64);
 

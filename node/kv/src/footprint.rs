@@ -20,7 +20,6 @@ const SHORT: &str = "other requests keep the memory of this node; nothing was do
 const TOO_LARGE: &str = "out of memory: the request needs at least";
 
 /// The giver of the memory of a [`Draft`](crate::Draft).
-#[doc(hidden)]
 pub trait DraftMeter: Send + Sync + std::fmt::Debug {
     /// Returns whether the draft may have so many bytes.
     fn cover(&self, bytes: u64) -> bool;
@@ -31,19 +30,16 @@ pub trait DraftMeter: Send + Sync + std::fmt::Debug {
 
 impl Failure {
     /// Returns the refusal of work for which its node has no memory at present.
-    #[doc(hidden)]
     pub fn short_of_memory() -> Self {
         Self::Refused(SHORT.into())
     }
 
     /// Returns whether this is that refusal. Nothing was done.
-    #[doc(hidden)]
     pub fn is_short_of_memory(&self) -> bool {
         matches!(self, Self::Refused(text) if text == SHORT)
     }
 
     /// Returns the refusal of work that needs more memory than its node gives to any.
-    #[doc(hidden)]
     pub fn beyond_memory(needed: u64, largest: u64) -> Self {
         Self::Refused(format!(
             "{TOO_LARGE} {} MiB, and the node has {} MiB for it; memory_limit raises that{}",
@@ -54,7 +50,6 @@ impl Failure {
     }
 
     /// Returns whether this is such a refusal.
-    #[doc(hidden)]
     pub fn is_beyond_memory(&self) -> bool {
         matches!(self, Self::Refused(text) if text.starts_with(TOO_LARGE))
     }

@@ -8,7 +8,6 @@ use crate::{Failure, NewEntry};
 
 impl Failure {
     /// Returns the refusal of a write for which its database has no room.
-    #[doc(hidden)]
     pub fn database_full() -> Self {
         Self::NoRoom(Refused::OUT_OF_MEMORY.0.to_owned())
     }

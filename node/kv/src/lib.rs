@@ -31,12 +31,9 @@ mod nesting;
 mod number;
 mod outcome;
 mod page_request;
-#[doc(hidden)]
 pub mod paged;
-#[doc(hidden)]
 pub mod refusals;
 mod results;
-#[doc(hidden)]
 pub mod staging;
 mod stop;
 mod transaction;
@@ -49,36 +46,26 @@ mod window;
 
 pub use action::{Action, Comparison, Condition, ExpireCondition, Once, Operation, Purpose, digest};
 pub use alarm::{ALARM_FUNCTION, answer_alarm};
-#[doc(hidden)]
 pub use bits::combine as combine_bits;
 pub use bits::{BitRange, BitRangeUnit, Bitwise, Field, FieldAction, Overflow};
 pub use budget::{SHORT_COST_MAX, is_long, sized, use_small_sizes};
 pub use call::{Call, Tuning};
-#[doc(hidden)]
 pub use caskade_engine::Flaw;
-#[doc(hidden)]
 pub use collection::string::REDIS_STRING_BYTES;
 pub use conclude::{Concluded, check_created, conclude, conclude_as, conclude_with};
-#[doc(hidden)]
 pub use draft::{Draft, Expected};
 pub use effects::At;
 pub use evaluate::evaluate;
-#[doc(hidden)]
 pub use evaluate::events;
 pub use event::{Event, EventClasses, KeyEvent};
-#[doc(hidden)]
 pub use expiry::Correction;
 pub use expiry::{Deadline, ExpiryPolicy, Fresh};
 pub use float::compare as compare_decimals;
-#[doc(hidden)]
 pub use float::{NoSum, add as add_decimals};
-#[doc(hidden)]
 pub use footprint::DraftMeter;
-#[doc(hidden)]
 pub use growth::adds_no_elements;
 pub use increase::{Amount, Increase};
 pub use limit::{TOO_LARGE_TO_COPY, beyond_limit};
-#[doc(hidden)]
 pub use limit::{check_not_refused, shrink_limits, shrunk};
 pub use marks::{CLIENT_FLAGS, Fetch, Recache, STALE, WIN_SENT, WON};
 pub use number::parse_integer;
@@ -86,7 +73,6 @@ pub use outcome::{ActionError, Effect, Entry, Failure, Meta, NewEntry, Outcome, 
 pub use page_request::PageRequest;
 pub use results::{Answer, CURSOR_MAX, Newest, ScanPage};
 pub use stop::Stop;
-#[doc(hidden)]
 pub use stop::TOO_LARGE_TO_DUMP;
 pub use transaction::{KEYS_MAX, STEPS_MAX, Step, Transaction};
 pub use two_phase::{Share, TransactionId, TwoPhase};

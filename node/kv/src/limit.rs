@@ -25,7 +25,6 @@ impl Failure {
     }
 
     /// Returns whether a transaction would have to copy a large collection.
-    #[doc(hidden)]
     pub fn is_too_large_to_copy(&self) -> bool {
         matches!(self, Self::Refused(text) if text == TOO_LARGE_TO_COPY)
     }

@@ -216,7 +216,6 @@ impl Reply {
 
 impl Outcome {
     /// Returns whether the replies of its calls take more than so many bytes. Looks no further than that.
-    #[doc(hidden)]
     pub fn has_replies_above(&self, mut bytes: usize) -> bool {
         let mut exceeds = |outcome: &Self| matches!(outcome, Self::Reply(reply) if !reply.fits(&mut bytes));
         if let Self::Transaction(Some(outcomes)) = self {
@@ -227,7 +226,6 @@ impl Outcome {
     }
 
     /// Returns the last of its values or elements, which lives about as long as the whole outcome.
-    #[doc(hidden)]
     pub fn last_text(&mut self) -> Option<&mut Bytes> {
         match self {
             Self::Entry(Some(entry)) | Self::Set { old: Some(entry), .. } => Some(&mut entry.value),

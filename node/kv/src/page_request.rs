@@ -60,7 +60,6 @@ pub enum PageRequest {
     /// one. Answers as a transaction of one [`Step::Load`](crate::Step::Load) does. Writes nothing if it
     /// answers the numbers of further pages that it needs, [`Outcome::Integers`](crate::Outcome::Integers),
     /// or [`Outcome::Unmet`](crate::Outcome::Unmet) because only a stage can make the change. Protocol 4.
-    #[doc(hidden)]
     Patch {
         /// The head.
         entry: NewEntry,

@@ -81,7 +81,6 @@ impl Step {
     }
 
     /// Returns the same, mostly without an allocation.
-    #[doc(hidden)]
     #[inline]
     pub fn few_keys(&self) -> SmallVec<&Bytes, 2> {
         match self {
@@ -107,7 +106,6 @@ impl Step {
     }
 
     /// Returns whether it can write.
-    #[doc(hidden)]
     pub fn writes(&self) -> bool {
         match self {
             Self::One(operation) => operation.action.writes(),
@@ -116,7 +114,6 @@ impl Step {
     }
 
     /// Returns the bytes of its keys and values.
-    #[doc(hidden)]
     pub fn bytes(&self) -> u64 {
         let keys = self.few_keys().iter().map(|key| key.len() as u64).sum::<u64>();
         keys + match self {
@@ -130,7 +127,6 @@ impl Step {
 
 impl Transaction {
     /// Returns the budget of its evaluation under a partition's lock.
-    #[doc(hidden)]
     pub fn budget(&self) -> u64 {
         let arguments = |step: &Step| match step {
             Step::One(Operation { action: Action::Call(call), .. }) => call.args.len() as u64,

@@ -36,7 +36,6 @@ use self::edit::{Edit, Place};
 pub use self::items::Items;
 pub use self::leaf::Item;
 use self::leaf::Leaf;
-#[doc(hidden)]
 pub use self::node::is_leaf_page;
 use self::node::{Node, checksum};
 pub(crate) use self::outline::relink;
@@ -107,14 +106,12 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the keys of a tree that is in its head; none of any other.
-    #[doc(hidden)]
     pub fn inline_keys(&self) -> impl Iterator<Item = &[u8]> {
         let leaf = if let Node::Leaf(leaf) = &*self.root { Some(leaf) } else { None };
         leaf.into_iter().flat_map(|leaf| (0..leaf.len()).map(|index| leaf.key(index)))
     }
 
     /// Announces that a command will return so many items, or do as much work.
-    #[doc(hidden)]
     pub fn announce(&self, items: u64) -> Result<(), Stop> {
         self.pages.source.spend(items.saturating_mul(ITEM_COST))?;
         self.pages.source.reserve_memory(items.saturating_mul(crate::footprint::ELEMENT_BYTES))

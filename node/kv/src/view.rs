@@ -185,13 +185,11 @@ impl<'a> View<'a> {
     }
 
     /// Returns the same moment as Unix time, which clients name and see.
-    #[doc(hidden)]
     pub fn unix_ms(&self) -> u64 {
         self.correction.to_unix_ms(self.now_ms)
     }
 
     /// Returns the distance between the two.
-    #[doc(hidden)]
     pub fn correction(&self) -> Correction {
         self.correction
     }
@@ -235,7 +233,6 @@ impl<'a> View<'a> {
     }
 
     /// Returns a string as a plain one, also if it is in pages.
-    #[doc(hidden)]
     pub fn whole_string(&self, key: &Bytes) -> Result<Option<NewEntry>, Stop> {
         match self.get(key)? {
             Some(head) if paged::is_paged(head.user_flags) => paged::whole(key, head, self.pages).map(Some),
@@ -244,20 +241,17 @@ impl<'a> View<'a> {
     }
 
     /// Announces that the command will return so many elements, or do as much work.
-    #[doc(hidden)]
     pub fn announce(&self, elements: u64) -> Result<(), Stop> {
         self.pages.spend(elements.saturating_mul(super::budget::ITEM_COST))?;
         self.pages.reserve_memory(elements.saturating_mul(ELEMENT_BYTES))
     }
 
     /// Announces memory that the command is about to allocate beside its pages and elements.
-    #[doc(hidden)]
     pub fn keep(&self, bytes: u64) -> Result<(), Stop> {
         self.pages.reserve_memory(bytes)
     }
 
     /// Runs a walk that keeps no element, and so may read any number of pages.
-    #[doc(hidden)]
     pub fn search<T>(&self, walk: impl FnOnce() -> T) -> T {
         self.pages.is_searching.set(true);
         let found = walk();

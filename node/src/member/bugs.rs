@@ -2,7 +2,6 @@
 
 caskade_engine::planted_bugs! {
     /// A planted bug of a member.
-    #[doc(hidden)]
     pub enum MemberBug {
         /// R5: a store with a weak `sync` counts as incomplete, although its machine has not restarted.
         WeakStoreIsSuspect,

@@ -57,7 +57,6 @@ pub use self::announcement::BUILD;
 pub(crate) use self::announcement::announcement;
 use self::applied::Applied;
 pub(crate) use self::bootstrap::keep_connected;
-#[doc(hidden)]
 pub use self::bugs::MemberBug;
 pub(crate) use self::clocks::clock_text;
 pub(crate) use self::event_file::EventFile;

@@ -73,7 +73,6 @@ impl Node {
     }
 
     /// Serves the Redis clients of a simulation, until the sender of their streams is dropped.
-    #[doc(hidden)]
     pub async fn serve_streams<S: Probe + AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         self: Arc<Self>,
         streams: mpsc::Receiver<S>,

@@ -101,7 +101,6 @@ pub(super) fn history_limits(settings: &Settings) -> impl Fn(&ClusterState) -> H
 
 /// Returns the changes with which a new cluster of this protocol keeps databases together. They belong into
 /// the founding entry, so that no node ever serves under another numbering.
-#[doc(hidden)]
 pub fn together_at_founding(numbers: &[u16], protocol: ProtocolVersion) -> Vec<Change> {
     if numbers.is_empty() {
         return Vec::new();

@@ -36,7 +36,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use self::from_settings::limits;
-#[doc(hidden)]
 pub use self::from_settings::together_at_founding;
 pub use self::last_words::note_last_words;
 use self::live_settings::LiveSettings;

@@ -13,7 +13,6 @@ const COMMIT_DIGITS: usize = 10;
 
 /// Expands to a `&str` such as `0.2.0 (ff1d070c56)`. Outside a clone, or without git, it has no commit.
 #[proc_macro]
-#[doc(hidden)]
 pub fn with_commit(_: TokenStream) -> TokenStream {
     let (mut commit, mut includes) = (String::new(), String::new());
     if let Some(root) = root_of_clone()

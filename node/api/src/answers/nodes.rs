@@ -117,15 +117,12 @@ pub struct NodeRow {
     #[serde(with = "json_only")]
     pub pressure: crate::pressure::Pressure,
     /// The uses of its memory; `None` below peer protocol 6.
-    #[doc(hidden)]
     #[serde(with = "json_only")]
     pub memory_uses: Option<crate::pressure::MemoryUses>,
     /// Its `min_replicas_to_write`; `None` below peer protocol 6.
-    #[doc(hidden)]
     #[serde(with = "json_only")]
     pub followers_min: Option<usize>,
     /// Keys of clients in the partitions of which it is the primary; `None` below peer protocol 5.
-    #[doc(hidden)]
     #[serde(with = "json_only")]
     pub keys: Option<u64>,
 }

@@ -44,14 +44,11 @@ pub struct Status {
     /// Partitions with a stand-in to which the older records are being copied.
     pub partitions_being_rebuilt: u32,
     /// Partitions that the ring puts on fewer machines than it could.
-    #[doc(hidden)]
     pub partitions_sharing_a_machine: u32,
     /// The number for which `auto` stands in the setting `min_replicas_to_write`, now.
-    #[doc(hidden)]
     pub min_replicas_auto: usize,
     /// Epoch in which the cluster last set its time; 0 if it never has. That moves the expiry of each key
     /// without a new version, so a copy of the records must then begin again.
-    #[doc(hidden)]
     pub correction_epoch: u64,
     /// Background tasks of all nodes.
     pub tasks: Vec<Task>,
@@ -87,21 +84,17 @@ pub struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<RolledBack>,
     /// The flags by which a new node gets those settings of the asked one that all nodes should share.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_flags: Vec<String>,
     /// Whether the settings of the asked node name no cluster secret.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_secret: bool,
     /// The next member by id, and how its secrets compare. Absent unless the asked node has a second secret.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secrets_of_next: Option<(String, SecretsMatch)>,
 }
 
 /// The relation between the main and second cluster secrets of two nodes.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SecretsMatch {
@@ -230,7 +223,6 @@ pub struct MemberStatus {
     /// Failure zone.
     pub zone: String,
     /// The hosts that name its machine. Absent if each node has a machine of its own, or all share one.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub machine: String,
     /// Weight: its share of the data relative to other members.

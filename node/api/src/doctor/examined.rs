@@ -41,7 +41,6 @@ const DETECTING: [&str; 4] = ["rueidis", "SE.Redis", "NRedisStack", "Glide"];
 
 impl Member {
     /// Adds all that the checks need from this member's CLIENT LIST to its figures.
-    #[doc(hidden)]
     pub fn note_clients(&mut self, list: &str) {
         let first_of = |library: &&str| {
             // The id 0 marks a client of another node.

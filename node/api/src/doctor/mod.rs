@@ -86,7 +86,6 @@ const ADVICE: [&str; 6] = [
 
 impl Finding {
     /// Returns whether it is a [`Severity::Warning`] that leaves the exit code of `caskctl doctor` at 0.
-    #[doc(hidden)]
     pub fn is_advice(&self) -> bool {
         ADVICE.contains(&self.check)
     }

@@ -60,7 +60,6 @@ impl<R: Read> RdbInput<R> {
     }
 
     /// Returns whether a value of this type can be read or skipped.
-    #[doc(hidden)]
     pub fn is_known(&self, kind: u8) -> bool {
         match (kind, self.is_valkey) {
             (0..=5 | 7 | 9..=22, _) | (23..=28, false) => true,
@@ -88,7 +87,6 @@ impl<R: Read> RdbInput<R> {
     ///
     /// # Errors
     /// The input has had none with this id.
-    #[doc(hidden)]
     pub fn template(&self, id: u64) -> io::Result<Arc<[Vec<u8>]>> {
         self.templates.get(&id).cloned().ok_or_else(|| self.wrong("a hash names an unknown template"))
     }

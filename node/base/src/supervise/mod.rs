@@ -93,7 +93,6 @@ impl Supervisor {
     }
 
     /// Watches parts again, because a stopped node is started again in the same process.
-    #[doc(hidden)]
     pub fn watch_again(&self) {
         self.0.released.store(false, Ordering::Release);
     }
@@ -200,7 +199,6 @@ impl Supervisor {
     }
 
     /// Waits until a test ends this part; returns whether it asks for a panic.
-    #[doc(hidden)]
     pub async fn end_requested(&self, part: Part) -> bool {
         let mut requests = self.0.end_request.subscribe();
         let found =

@@ -105,7 +105,6 @@ impl Absence {
     }
 
     /// Returns whether the primary may also acknowledge writes without a follower.
-    #[doc(hidden)]
     pub fn acknowledges_alone(&self) -> bool {
         self.writes_alone && self.alone_since_s.is_some()
     }

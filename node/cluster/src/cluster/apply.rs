@@ -508,7 +508,6 @@ impl Replica {
 
     /// Returns whether this is an incomplete copy that was assigned in this epoch or later. A copy that has
     /// been syncing since its assignment was never complete: it counts for any epoch.
-    #[doc(hidden)]
     pub fn is_new_since(&self, epoch: Epoch) -> bool {
         let never_made = self.role == ReplicaRole::Syncing && self.assigned == self.syncing_since;
         let unmade = self.role != ReplicaRole::InSync && self.stand_in.is_none() && !self.is_outdated();

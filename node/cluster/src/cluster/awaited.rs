@@ -16,7 +16,6 @@ pub type Awaited = BTreeMap<Partition, BTreeSet<NodeId>>;
 
 impl ClusterState {
     /// Returns the awaited copies.
-    #[doc(hidden)]
     pub fn awaited(&self) -> Awaited {
         self.part(AWAITED, None)
     }

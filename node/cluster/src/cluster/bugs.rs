@@ -2,7 +2,6 @@
 
 caskade_engine::planted_bugs! {
     /// A planted bug of the committed state.
-    #[doc(hidden)]
     pub enum ClusterBug {
         /// A copy outside the ring stays when its node ceases to be the primary without a hand-over.
         FormerPrimaryStays,

@@ -16,7 +16,6 @@ pub(super) const AGREE_MS: u64 = 1_000;
 
 impl ClusterState {
     /// Returns the milliseconds by which Unix time is ahead of cluster time.
-    #[doc(hidden)]
     pub fn correction_ms(&self) -> i64 {
         self.part(CORRECTION, None)
     }
@@ -29,7 +28,6 @@ impl ClusterState {
     /// Returns the correction that most members' wall clocks ask for, unless the present one fits them.
     /// `offsets_ms`: by how much the wall clocks of members are ahead of cluster time. A member without a
     /// reading counts against a change, so a wrong clock gains nothing while the others are down.
-    #[doc(hidden)]
     pub fn correction_due_ms(&self, mut offsets_ms: Vec<i64>) -> Option<i64> {
         if !self.uses_protocol_7() || ClusterBug::ClocksStayUncorrected.is_planted() {
             return None;
@@ -44,7 +42,6 @@ impl ClusterState {
     }
 
     /// Returns the change that replaces the present correction.
-    #[doc(hidden)]
     pub fn correction_to(&self, correction_ms: i64) -> Change {
         Change::WriteDocument { name: NAME, replaces: self.correction_epoch(), text: text_of(&correction_ms) }
     }

@@ -27,7 +27,6 @@ fn hosts(announcement: &Announcement) -> BTreeSet<&str> {
 
 impl ClusterState {
     /// Returns the machines, if the data nodes run on several ones and two members share one.
-    #[doc(hidden)]
     pub fn machines(&self) -> Machines {
         if !self.uses_protocol_7() || ClusterBug::CopiesShareMachine.is_planted() {
             return Machines::new();
@@ -64,7 +63,6 @@ impl ClusterState {
     ///
     /// A reboot changes that id, so ids are compared only while all members are up. If all are equal, the
     /// addresses alone decide: such a cluster is a trial, and its addresses stand for machines.
-    #[doc(hidden)]
     pub fn kernels_due(&self, boot_of: impl Fn(&Announcement) -> Option<u64>) -> Option<Change> {
         let mut by_boot: BTreeMap<u64, BTreeSet<NodeId>> = BTreeMap::new();
         for (node, member) in self.members.iter() {
@@ -152,7 +150,6 @@ impl ClusterState {
 
     /// Returns the change that moves copies apart after an upgrade, a replacement or a change of addresses.
     /// `None` if no copies share a machine, if a plan runs, or if an operator starts each rebalance.
-    #[doc(hidden)]
     pub fn spreading_due(&self) -> Option<Change> {
         let is_idle: bool = self.plans.running.is_none() && self.placement.waiting.is_empty();
         (is_idle && !self.manual_rebalance && self.sharing_a_machine() > 0)

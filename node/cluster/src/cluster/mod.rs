@@ -3,10 +3,8 @@
 
 pub mod absence;
 mod apply;
-#[doc(hidden)]
 pub mod awaited;
 pub mod branch;
-#[doc(hidden)]
 pub mod bugs;
 mod correction;
 mod drain;
@@ -30,7 +28,6 @@ mod replacement;
 pub mod report;
 pub mod ring;
 #[cfg(any(test, feature = "internals"))]
-#[doc(hidden)]
 pub mod samples;
 mod stand_in;
 pub mod standing;

@@ -56,7 +56,6 @@ pub(super) fn text_of<T: Serialize>(value: &T) -> Bytes {
 impl ClusterState {
     /// Returns the epoch of the newest change of a document that decides the outcome of requests. The
     /// numbering of the databases is left out, because it changes only while all nodes hold their requests.
-    #[doc(hidden)]
     pub fn shared_epoch(&self) -> Epoch {
         let names =
             [DocumentName::Users, DocumentName::Libraries, DocumentName::Settings, DocumentName::LIMITS];

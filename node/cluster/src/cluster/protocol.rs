@@ -90,32 +90,27 @@ impl ClusterState {
     }
 
     /// Returns whether all members know the parallel commit.
-    #[doc(hidden)]
     pub fn uses_protocol_3(&self) -> bool {
         self.protocol_version >= 3
     }
 
     /// Returns whether all members know locks that hide their keys.
-    #[doc(hidden)]
     pub fn uses_protocol_4(&self) -> bool {
         self.protocol_version >= 4
     }
 
     /// Returns whether all members keep copies until they are replaced, and record absences.
-    #[doc(hidden)]
     pub fn uses_protocol_5(&self) -> bool {
         self.protocol_version >= 5
     }
 
     /// Returns whether all members suspect a weak store only after a restart of its machine, and know
     /// [`Change::PublishAlone`].
-    #[doc(hidden)]
     pub fn uses_protocol_6(&self) -> bool {
         self.protocol_version >= 6
     }
 
     /// Returns whether all members run release 0.6.0 or a later one.
-    #[doc(hidden)]
     pub fn uses_protocol_7(&self) -> bool {
         self.protocol_version >= 7
     }

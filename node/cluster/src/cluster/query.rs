@@ -29,7 +29,6 @@ impl PartitionState {
     }
 
     /// Returns the nodes whose copies are away.
-    #[doc(hidden)]
     pub fn away(&self) -> impl Iterator<Item = NodeId> {
         self.replicas.iter().filter(|replica| replica.role == ReplicaRole::Away).map(|replica| replica.node)
     }

@@ -27,7 +27,6 @@ pub struct Reassembly {
 }
 
 /// For each partition, the newest term that began with [`Change::ReassembledWithGap`].
-#[doc(hidden)]
 pub type FeedGaps = BTreeMap<Partition, Term>;
 
 /// The parts that the changes of one entry edit together, so that each is decoded once.
@@ -72,7 +71,6 @@ impl ClusterState {
     }
 
     /// Returns the gaps that reassemblies have caused. There are none before peer protocol 6.
-    #[doc(hidden)]
     pub fn feed_gaps(&self) -> FeedGaps {
         self.part(FEED_GAPS, None)
     }

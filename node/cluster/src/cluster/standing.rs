@@ -84,7 +84,6 @@ impl Standing {
 
     /// Returns the standing of a store with this policy. With a weak one, a key that it lacks may have been
     /// lost at a power failure, and so proves no deletion.
-    #[doc(hidden)]
     #[must_use]
     pub fn under(mut self, sync: SyncPolicy) -> Self {
         if sync != SyncPolicy::Always {
@@ -189,7 +188,6 @@ impl ClusterState {
     }
 
     /// Returns the highest version that all primaries of a partition after this term began with.
-    #[doc(hidden)]
     pub fn continued_from(&self, partition: Partition, term: Term) -> u64 {
         let failovers: Failovers = self.part(FAILOVERS, None);
         continued_from(failovers.get(&partition).map_or(&[], |it| it), term)

@@ -464,7 +464,6 @@ pub enum Change {
     // Version 6
     /// Lets the primary of one partition publish writes that no follower has whole. Rejected unless the term
     /// and the incarnation are unchanged, and a copy is absent.
-    #[doc(hidden)]
     PublishAlone {
         /// The primary.
         primary: PrimaryRef,
@@ -473,7 +472,6 @@ pub enum Change {
     },
     /// Like [`Self::Reassembled`], for a base whose keys got new versions when it took strays back. Readers
     /// of the feed may have passed these versions, so the new term begins with a gap.
-    #[doc(hidden)]
     ReassembledWithGap {
         /// The partition.
         partition: Partition,
@@ -534,7 +532,6 @@ pub enum Cause {
     Records,
     /// Version 7: its node is up, but a directory went back, and the partition waits for the merge of other
     /// copies.
-    #[doc(hidden)]
     Older,
 }
 

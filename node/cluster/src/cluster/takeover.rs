@@ -69,7 +69,6 @@ impl ClusterState {
 
     /// Returns whether a node has copies, and none has been in-sync in this state or an earlier one. Such a
     /// node cannot take over ([`Self::prospect`]). In doubt, returns `false`.
-    #[doc(hidden)]
     pub fn awaits_first_copy(&self, node: NodeId) -> bool {
         let copies = || self.replicas_on(node).map(|(_, replica)| replica);
         let Some(first) = copies().map(|replica| replica.assigned).min() else { return false };

@@ -203,7 +203,6 @@ impl ClusterClock {
     }
 
     /// Returns by how many milliseconds [`ClusterClock::now_ms`] may be off; `None` while it is a guess.
-    #[doc(hidden)]
     pub fn error_ms(&self, monotonic_ms: u64) -> Option<u64> {
         // The coordinator's clock is cluster time, though its error grows between two grants.
         if self.error_us? == 0 && self.ahead_us == 0 {
@@ -442,7 +441,6 @@ impl TimeKeeper {
 
     /// Notes the correction that the wall clocks ask for now, and returns it once they have done so for
     /// [`CORRECTION_HELD_MS`]. A process that stalls between reading its two clocks reports one wrong offset.
-    #[doc(hidden)]
     pub fn held_correction_ms(&mut self, due_ms: Option<i64>, now_ms: u64) -> Option<i64> {
         let held = self.asked.filter(|(asked_ms, _)| {
             due_ms.is_some_and(|ms| ms.abs_diff(*asked_ms) <= super::correction::AGREE_MS)
@@ -491,7 +489,6 @@ impl TimeKeeper {
     }
 
     /// Returns by how much the wall clocks of recent reports are ahead of cluster time, in milliseconds.
-    #[doc(hidden)]
     pub fn offsets(&self, now_ms: u64) -> Vec<i64> {
         let fresh = self.reports.values().filter(|(heard_ms, _)| heard_ms + REPORT_MS_MAX > now_ms);
         fresh.filter_map(|(_, report)| report.offset_ms).collect()

@@ -16,7 +16,6 @@ use crate::id::{Epoch, NodeId, Partition};
 
 impl ClusterState {
     /// Returns whether a node is a witness that can stand in.
-    #[doc(hidden)]
     pub fn is_witness(&self, node: NodeId) -> bool {
         self.uses_protocol_7() && self.member(node).is_some_and(|member| self.weight_of(member) == 0)
     }
@@ -27,7 +26,6 @@ impl ClusterState {
     }
 
     /// Returns the number for which `auto` stands in `min_replicas_to_write`, in one partition.
-    #[doc(hidden)]
     pub fn followers_by_default(&self, partition: Partition) -> usize {
         // With a takeover, an operator has chosen to continue without these copies.
         let is_given_up = |replica: &Replica| replica.unmerged.is_some_and(|it| it.seen.is_some());
@@ -43,7 +41,6 @@ impl ClusterState {
     }
 
     /// Returns 1 if [`Self::followers_by_default`] demands a follower in any partition.
-    #[doc(hidden)]
     pub fn most_followers_by_default(&self) -> usize {
         usize::from(all_partitions().any(|partition| self.followers_by_default(partition) > 0))
     }

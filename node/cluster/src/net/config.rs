@@ -64,7 +64,6 @@ impl NetworkConfig {
     }
 
     /// Creates the settings of a network that listens nowhere, and dials under a random key.
-    #[doc(hidden)]
     pub fn for_dialing(secret: Option<ClusterSecret>) -> Self {
         Self::new(Keypair::generate_ed25519(), Vec::new(), secret)
     }

@@ -19,7 +19,6 @@ mod config;
 mod cork;
 mod error;
 #[cfg(any(test, feature = "internals"))]
-#[doc(hidden)]
 pub mod fuzz;
 mod gathered;
 pub mod gossip;
@@ -30,7 +29,6 @@ mod observed;
 mod peers;
 mod pending_admissions;
 mod refusals;
-#[doc(hidden)]
 pub mod secret_pair;
 mod shared;
 mod silence;
@@ -123,7 +121,6 @@ impl Network {
     ///
     /// # Errors
     /// Those of [`Self::start`].
-    #[doc(hidden)]
     pub async fn start_within(
         config: NetworkConfig,
         handler: Arc<dyn Handler>,

@@ -37,7 +37,6 @@ pub trait Transport: Send + Sync + 'static {
         Arc::default()
     }
     /// Returns the node's pool of memory: that of the network, if it has one.
-    #[doc(hidden)]
     fn pool(&self) -> Arc<Pool> {
         Arc::default()
     }
@@ -121,7 +120,6 @@ impl Peers {
     }
 
     /// Returns the node's pool of memory. Call it once, as [`Peers::refusals`].
-    #[doc(hidden)]
     pub fn pool(&self) -> Arc<Pool> {
         self.0.pool()
     }

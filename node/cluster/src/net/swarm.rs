@@ -223,7 +223,6 @@ fn probe(addr: SocketAddr) -> Result<(), NetError> {
 ///
 /// # Errors
 /// The address is in use, or this process may not listen on it.
-#[doc(hidden)]
 pub fn try_bind(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
     if addr.is_ipv6() {

@@ -60,16 +60,13 @@ pub use self::agreement::Agreement;
 pub use self::driver::{choose_voters, may_vote, voters_wanted};
 pub use self::error::{ProposeError, TopologyError};
 pub use self::network::RaftTransport;
-#[doc(hidden)]
 pub use self::newer_release::is_of_newer_release;
 pub use self::spread::Spread;
-#[doc(hidden)]
 pub use self::stopped::last_state;
 pub use self::takeover::NEXT_FOLDER;
 
 /// Passes arbitrary bytes to the decoder of the log's messages: see `caskade_node::fuzz`.
 #[cfg(any(test, feature = "internals"))]
-#[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
     let _ = message::Request::decode(bytes);
     let _ = codec::decode::<message::Response>(bytes);
@@ -128,7 +125,6 @@ pub struct TopologyConfig {
     pub catch_up_timeout_ms: u64,
     /// The node's own setting of the lease. If present, the three times of an election shrink with the lease
     /// of the stored cluster, or else with this one.
-    #[doc(hidden)]
     pub lease_ms: Option<u32>,
     /// Supervisor of the log's tasks and thread.
     pub supervisor: Supervisor,

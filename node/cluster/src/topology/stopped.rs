@@ -15,7 +15,6 @@ use crate::cluster::state::ClusterState;
 ///
 /// # Errors
 /// A file is missing, damaged, or of a newer release.
-#[doc(hidden)]
 pub fn last_state(dir: &Path) -> Result<ClusterState, TopologyError> {
     let path = dir.join(LOG_NAME);
     let bytes = std::fs::read(&path).map_err(|error| TopologyError::io("read", &path, error))?;

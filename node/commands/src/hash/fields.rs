@@ -63,7 +63,6 @@ pub(crate) fn shift_deadlines(alarm_ms: &mut u64, numbers: &mut [u64; NUMBERS], 
 }
 
 /// Returns the number of the stored fields whose deadline is before a time.
-#[doc(hidden)]
 pub fn fields_due_before(hash: &Collection<'_>, time_ms: u64) -> Result<u64, Stop> {
     hash.trees[BY_DEADLINE].rank(&encode(hash, time_ms))
 }

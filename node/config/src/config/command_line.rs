@@ -16,7 +16,6 @@ use super::kind::Shape;
 use super::table::{SETTINGS, Setting};
 
 /// The program, and the values that its flags and variables give.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct CommandLine {
     /// The program and `--config`, quoted.

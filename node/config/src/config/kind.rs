@@ -588,7 +588,7 @@ impl Describe for Filter {
     }
 
     fn allowed(&self) -> String {
-        "error, warn, info, debug, trace or off, or a filter such as info,caskade_node::net=debug".into()
+        "error, warn, info, debug, trace or off, or a filter such as info,caskade_cluster::net=debug".into()
     }
 }
 

@@ -55,7 +55,6 @@ pub fn load(args: &ServerArgs, env: impl Iterator<Item = (String, String)>) -> R
 ///
 /// # Errors
 /// A source or a value cannot be read; returns every problem.
-#[doc(hidden)]
 pub fn load_with_conflicts(
     args: &ServerArgs,
     env: impl Iterator<Item = (String, String)>,

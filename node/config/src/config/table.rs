@@ -199,7 +199,6 @@ macro_rules! settings {
             }
 
             /// Returns the values in the form of a settings file, in the order of [`SETTINGS`].
-            #[doc(hidden)]
             pub fn shown(&self) -> Vec<Option<toml::Value>> {
                 let values = [ $( Kind::<$type>::show(&$kind, &self.$key) ),+ ];
                 let shown = |(row, value): (&Setting, _)| match row.key {
@@ -210,7 +209,6 @@ macro_rules! settings {
             }
 
             /// Returns whether the node presents itself to Redis clients as a single server.
-            #[doc(hidden)]
             pub fn is_standalone(&self) -> bool {
                 self.hides_cluster && self.redirect == Redirect::Proxy
             }

@@ -22,7 +22,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(20);
 /// Pause between two attempts to open a log file.
 const OPEN_PAUSE: Duration = Duration::from_secs(1);
 /// Target field of this module's own lines.
-const TARGET: &str = "caskade_node::logging";
+const TARGET: &str = "caskade_config::logging";
 
 pub(super) struct Output {
     format: LogFormat,

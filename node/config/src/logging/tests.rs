@@ -214,21 +214,21 @@ fn logged_under(log_level: &str) -> String {
     let writer = disk.clone();
     let lines = tracing_subscriber::fmt::layer().with_writer(move || writer.clone()).with_ansi(false);
     let subscriber = tracing_subscriber::registry().with(filter(log_level).unwrap()).with(lines);
-    tracing::upstream::subscriber::with_default(subscriber, || tracing::debug!(count = 1, "an event"));
+    tracing::subscriber::with_default(subscriber, || tracing::debug!(count = 1, "an event"));
     String::from_utf8(disk.written.lock().clone()).unwrap()
 }
 
 #[test]
-fn filters_and_lines_name_a_module_by_its_path_in_caskade_node() {
-    for selects in ["debug", "caskade_node=debug", "info,caskade_node::logging=debug"] {
+fn filters_and_lines_name_a_module_by_its_crate_and_path() {
+    for selects in ["debug", "caskade=debug", "info,caskade_config::logging=debug"] {
         let line = logged_under(selects);
         assert!(
-            line.ends_with("DEBUG caskade_node::logging::tests: an event count=1\n"),
+            line.ends_with("DEBUG caskade_config::logging::tests: an event count=1\n"),
             "{selects}: {line}"
         );
     }
     for other in
-        ["info", "caskade_node::net=debug", "debug,caskade_node::logging=info", "caskade_config=debug"]
+        ["info", "caskade_cluster::net=debug", "debug,caskade_config::logging=info", "caskade_node=debug"]
     {
         assert_eq!(logged_under(other), "", "{other}");
     }

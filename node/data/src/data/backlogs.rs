@@ -121,7 +121,6 @@ impl Plane {
     }
 
     /// Samples the backlogs that no job reports by itself, for as long as the node runs.
-    #[doc(hidden)]
     pub async fn run_backlogs(self: Arc<Self>) {
         let mut waiting = BTreeMap::new();
         loop {

@@ -27,7 +27,6 @@ pub struct Durability {
     /// Whether the primary and every in-sync replica that is up are among them.
     pub is_complete: bool,
     /// Whether every replica is among them, and none is away or being copied.
-    #[doc(hidden)]
     pub is_whole: bool,
 }
 
@@ -47,7 +46,6 @@ impl FrontEnds {
     }
 
     /// Does the same for some partitions, and asks only the nodes that have them.
-    #[doc(hidden)]
     pub async fn make_durable_in(&self, partitions: &[Partition]) -> Option<Durability> {
         let state = self.shared.state();
         if !state.uses_protocol_2() && state.members.len() > 1 {

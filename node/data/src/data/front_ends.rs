@@ -61,31 +61,26 @@ impl FrontEnds {
 
     /// Returns the incarnation under which this node holds its roles. It changes after each absence, during
     /// which no node has told this one anything.
-    #[doc(hidden)]
     pub fn incarnations(&self) -> watch::Receiver<Option<Incarnation>> {
         self.shared.view.takes_part.subscribe()
     }
 
     /// Returns the epoch of this node's committed state.
-    #[doc(hidden)]
     pub fn epoch(&self) -> Epoch {
         self.shared.state().epoch
     }
 
     /// Returns the other nodes that are up.
-    #[doc(hidden)]
     pub fn others_up(&self) -> Vec<NodeId> {
         self.shared.others_up()
     }
 
     /// Returns the answer of one node; `None` if it does not come in time.
-    #[doc(hidden)]
     pub async fn ask_node(&self, node: NodeId, words: Vec<Bytes>) -> Option<Vec<Bytes>> {
         self.ask_these(vec![node], words).await.pop()?.1
     }
 
     /// Returns each other node that is up with its answer, if that comes in time.
-    #[doc(hidden)]
     pub async fn ask_each(&self, words: Vec<Bytes>) -> Vec<(NodeId, Option<Vec<Bytes>>)> {
         self.ask_these(self.others_up(), words).await
     }

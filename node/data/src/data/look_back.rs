@@ -203,13 +203,11 @@ impl LookBack {
 
     /// Lets a node that joins begin its history by its settings. The front end applies them only after the
     /// first records have arrived, and those must keep their times.
-    #[doc(hidden)]
     pub fn begin_by(&self, limits: impl Fn(&ClusterState) -> HistoryLimits + Send + Sync + 'static) {
         *self.configured.lock() = Some(Box::new(limits));
     }
 
     /// Lets a history begin that waits for cluster time. Call it before the first client writes.
-    #[doc(hidden)]
     pub fn begin(&self) {
         drop(self.begun_periods());
         // The store's own time begins when its status is read.
@@ -498,7 +496,6 @@ impl LookBack {
     }
 
     /// Returns keys like [`Self::changed`], and those that it leaves out because of a later change.
-    #[doc(hidden)]
     pub async fn changed_and_later(
         self: Arc<Self>,
         partition: Partition,

@@ -28,7 +28,6 @@ mod execute;
 mod expire;
 mod front_ends;
 #[cfg(any(test, feature = "internals"))]
-#[doc(hidden)]
 pub mod fuzz;
 mod gathered;
 mod heal;
@@ -65,36 +64,27 @@ mod turns;
 mod uses;
 mod walk;
 
-#[doc(hidden)]
 pub use crate::partition::DataBug;
-#[doc(hidden)]
 pub use capacity::Capacity;
-#[doc(hidden)]
 pub use durability::Durability;
-#[doc(hidden)]
 pub use front_ends::FrontEnds;
 pub use key_range::KeyRange;
 pub use look_back::LookBack;
 pub use message::{ChangesQuery, NewRecords};
 pub use message::{DamagedPartition, DamagedRecord};
-#[doc(hidden)]
 pub use message::{DatabaseSize, DatabaseSizes, Listing};
 pub use moment::{Moment, MomentPage, Moments};
 pub use monitor::{Absence, MONITORS_MAX, Monitor, Monitors, Sighting};
 pub use notify::Notifications;
-#[doc(hidden)]
 pub use numbering::Numberings;
 pub use plane::Plane;
 #[cfg(any(test, feature = "internals"))]
-#[doc(hidden)]
 pub use plane::samples::{Pair, Passage, serving_alone};
-#[doc(hidden)]
 pub use route::{
     Abort, Alone, Blocking, Body, Delivery, Done, Driver, InFlight, Output, Part, Presence, Reading,
     Sequencer, SharedWorkspace, Slice, Together, TransactionCounts, Turn, Waiter, Work, Workspace,
     behind_failure, stops_pipeline,
 };
-#[doc(hidden)]
 pub use shared::{Backlogs, Confirmed, Limit, Redundancy, Waited};
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 pub use walk::{KeysInOrder, Reach};

@@ -41,7 +41,6 @@ impl Notifications {
     }
 
     /// Sets whether only the subscribers of this node get its events.
-    #[doc(hidden)]
     pub fn set_local(&self, are_local: bool) {
         self.are_local.store(are_local, Ordering::Relaxed);
     }

@@ -40,7 +40,6 @@ const POPS_PAUSE: Duration = Duration::from_millis(10);
 const POPS_STEP: usize = 1024;
 
 /// The numbering of the databases on this node.
-#[doc(hidden)]
 pub struct Numberings {
     shared: Arc<Shared>,
     walker: Walker,

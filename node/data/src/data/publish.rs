@@ -45,7 +45,6 @@ impl Plane {
 
     /// Waits until the pops of closed connections are confirmed. Then reports to the other nodes that this
     /// node has sent all its messages.
-    #[doc(hidden)]
     pub async fn finish_clients(&self) {
         self.blocking().await_deliveries().await;
         if let Some(goodbye) = self.shared.notifications.gaps.publishers.goodbye() {

@@ -42,7 +42,6 @@ struct Progress {
 
 /// Progress of this node's background work, and of the backups and restores that report to it.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct TaskBoard {
     progress: Mutex<BTreeMap<Work, Progress>>,
     pub tools: ToolTasks,

@@ -19,7 +19,6 @@ const TOOL_TASKS_MAX: usize = 64;
 
 /// The backups and restores that report to this node, by id.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct ToolTasks(Mutex<BTreeMap<String, ToolTask>>);
 
 #[derive(Debug)]

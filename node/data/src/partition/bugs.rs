@@ -2,7 +2,6 @@
 
 caskade_engine::planted_bugs! {
     /// A planted bug of the data plane.
-    #[doc(hidden)]
     pub enum DataBug {
         /// A copy that returns from a restart keeps its claim to the past, whatever it has received alone.
         ReturnedCopyKeepsPast,

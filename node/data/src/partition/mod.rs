@@ -48,7 +48,6 @@ mod recovery;
 mod replica;
 mod role;
 mod room;
-#[doc(hidden)]
 pub mod stopped;
 mod surroundings;
 mod sweep;

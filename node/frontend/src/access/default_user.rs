@@ -42,7 +42,6 @@ fn protected_default(text: &[u8]) -> Option<User> {
 impl Access {
     /// Takes the protection of the cluster as of `epoch`, unless a newer one is known. `shared`: the users
     /// that the nodes share. `of_other`: the [own default user](Access::own_default_user) of another node.
-    #[doc(hidden)]
     pub fn follow_cluster(&self, epoch: u64, shared: &[u8], of_other: Option<&str>) {
         if epoch <= self.origins.lock().epoch {
             return;
@@ -64,7 +63,6 @@ impl Access {
 
     /// Returns the default user that this node's own ACL file or `requirepass` defines, as a line of an ACL
     /// file; `None` unless it asks for a password.
-    #[doc(hidden)]
     pub fn own_default_user(&self) -> Option<String> {
         let is_of_file = self.has_file() && self.origins.lock().is_defined;
         let user =
@@ -73,7 +71,6 @@ impl Access {
     }
 
     /// Returns the users that this node's own settings do not define, in the form of an ACL file.
-    #[doc(hidden)]
     pub fn users_of_cluster(&self) -> Vec<u8> {
         let own = Origins::default().usual(&self.options);
         let is_own = |user: &User| {
@@ -84,7 +81,6 @@ impl Access {
 
     /// Returns whether `requirepass` is set, and the default user lacks that password. May compute a slow
     /// hash.
-    #[doc(hidden)]
     pub fn ignores_requirepass(&self) -> bool {
         let password = self.options.requirepass.as_bytes();
         let user = self.default.user();
@@ -92,7 +88,6 @@ impl Access {
     }
 
     /// Returns a warning with its remedy, if the default user is not the one that the settings suggest.
-    #[doc(hidden)]
     pub fn default_user_warning(&self) -> Option<&'static str> {
         let (origins, user) = (self.origins.lock().clone(), self.default.user());
         let accepts = |own: &User| user.enabled && own.secrets.iter().all(|it| user.secrets.contains(it));

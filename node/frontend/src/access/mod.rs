@@ -381,7 +381,6 @@ impl Access {
     }
 
     /// Ends the sessions of those of these users that have changed since.
-    #[doc(hidden)]
     pub fn end_sessions_of_changed(&self, former: &[Arc<User>]) {
         let changed = |user: &Arc<User>| self.account(user.name.as_bytes()).filter(|it| it.user() != *user);
         former.iter().filter_map(changed).for_each(|account| account.end_sessions());

@@ -58,7 +58,6 @@ pub enum RuleError {
         "Caskade cannot limit a user to some databases, so nothing was changed. Leave this rule out if the \
          user may use all of them, or limit it to a pattern of keys"
     )]
-    #[doc(hidden)]
     SomeDatabases,
 }
 

@@ -2,7 +2,6 @@
 //!
 //! The limit on connections bounds it. A connection updates its entry once per wake-up, not per command.
 
-#[doc(hidden)]
 pub mod departure;
 
 use std::collections::BTreeMap;

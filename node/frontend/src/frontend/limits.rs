@@ -74,7 +74,6 @@ impl ClientLimits {
     }
 
     /// Lets the clients take their memory from the pool of their node.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(self, pool: &Arc<Pool>) -> Self {
         Self { pool: Arc::clone(pool), ..self }

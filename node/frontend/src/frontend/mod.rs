@@ -12,7 +12,6 @@
 mod arrival;
 mod batched;
 mod blocked;
-#[doc(hidden)]
 pub mod bugs;
 mod capacity;
 mod certificate;
@@ -39,7 +38,6 @@ pub mod security;
 mod server;
 mod shared_state;
 pub mod slowlog;
-#[doc(hidden)]
 pub mod starting;
 pub mod stats;
 #[cfg(test)]

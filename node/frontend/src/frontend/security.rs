@@ -106,7 +106,6 @@ impl Security {
 
 /// A connection that was accepted while the node started, with its input.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Held {
     pub(super) stream: Stream,
     pub(super) input: EarlyInput,

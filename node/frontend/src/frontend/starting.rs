@@ -92,7 +92,6 @@ impl Wait {
     }
 
     /// Returns whether only the start of another node ends this wait.
-    #[doc(hidden)]
     pub fn lacks_others(self) -> bool {
         !matches!(self, Self::Store | Self::Joining | Self::Majority)
     }
@@ -259,7 +258,6 @@ impl WaitingRoom {
     }
 
     /// Lets it answer handshakes, by the node's own users and those that its cluster had.
-    #[doc(hidden)]
     #[must_use]
     pub fn knowing(self, users_of_cluster: &[u8], databases: u32) -> Self {
         let access = &self.security.access;
@@ -280,7 +278,6 @@ impl WaitingRoom {
     }
 
     /// Returns the connections that the front end continues, after [`Self::serve`] has returned.
-    #[doc(hidden)]
     pub fn take_held(&self) -> Vec<Held> {
         std::mem::take(&mut self.held.lock())
     }

@@ -61,7 +61,6 @@ impl ClientThreads {
     }
 
     /// Starts no thread: the connections are tasks of a simulated machine.
-    #[doc(hidden)]
     pub fn simulated(host: &Host) -> Self {
         let (supervisor, simulated) = (host.supervisor().clone(), Some((host.clone(), Turn::default())));
         Self { threads: Vec::new(), supervisor, simulated, _running: watch::channel(()).0 }

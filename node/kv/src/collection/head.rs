@@ -100,7 +100,6 @@ impl Paging {
 
     /// Adds those free numbers of the paging of a staged head that no page has. The sender's collection will
     /// use them again, and only then can a [patch](super::patch()) write them.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_free_of(mut self, foreign: &Self, mut has_page: impl FnMut(u64) -> bool) -> Self {
         let mut room = ADOPTED_NUMBERS_MAX;

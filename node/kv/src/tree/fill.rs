@@ -9,7 +9,6 @@ use crate::budget::EDIT_COST;
 
 impl Tree<'_> {
     /// Gives an empty tree these keys and values. The keys must ascend, or all be empty.
-    #[doc(hidden)]
     pub fn fill(
         &mut self,
         items: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,

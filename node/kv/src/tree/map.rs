@@ -84,13 +84,11 @@ impl Tree<'_> {
     }
 
     /// Returns whether it is in the order of insertion, and would lose that with so many further bytes.
-    #[doc(hidden)]
     pub fn map_loses_order(&self, added_bytes: usize) -> bool {
         !self.is_hashed && self.root.weight() + added_bytes > Edit::root_weight(self.pages.page_bytes, 0)
     }
 
     /// Gives an empty map these distinct names and their values.
-    #[doc(hidden)]
     pub fn map_fill(&mut self, items: &[(Bytes, impl AsRef<[u8]>)]) -> Result<(), Stop> {
         self.is_hashed = false;
         if self.map_loses_order(items.iter().map(|(name, value)| name.len() + value.as_ref().len()).sum()) {
@@ -116,7 +114,6 @@ impl Tree<'_> {
     }
 
     /// Removes names in the order of their pages, which spares cache misses.
-    #[doc(hidden)]
     pub fn map_remove_all(&mut self, mut names: Vec<Bytes>) -> Result<(), Stop> {
         names.sort_by_cached_key(|name| hash_of(name));
         self.map_preload(&names)?;

@@ -381,7 +381,6 @@ pub(super) fn shortest_above(lower: &[u8], upper: &[u8]) -> Separator {
 }
 
 /// Returns whether a stored page is a leaf.
-#[doc(hidden)]
 pub fn is_leaf_page(page: &[u8]) -> bool {
     page.first() == Some(&0)
 }

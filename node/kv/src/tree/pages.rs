@@ -23,7 +23,6 @@ pub trait Source {
     ///
     /// # Errors
     /// The work has to be done on another thread.
-    #[doc(hidden)]
     fn spend(&self, _cost: u64) -> Result<(), Stop> {
         Ok(())
     }
@@ -32,31 +31,26 @@ pub trait Source {
     ///
     /// # Errors
     /// The node has no room for it.
-    #[doc(hidden)]
     fn reserve_memory(&self, _bytes: u64) -> Result<(), Stop> {
         Ok(())
     }
 
     /// Returns the cache for lookups, if no write follows them.
-    #[doc(hidden)]
     fn inner_pages(&self) -> Option<&InnerPages> {
         None
     }
 
     /// Returns whether it reads many pages together faster than one by one.
-    #[doc(hidden)]
     fn reads_batches(&self) -> bool {
         false
     }
 
     /// Returns whether a walk through a range should name its next pages.
-    #[doc(hidden)]
     fn reads_ranges(&self) -> bool {
         false
     }
 
     /// Notes the keys of the pages that will be read next.
-    #[doc(hidden)]
     fn expect(&self, _pages: Vec<Bytes>) {}
 }
 

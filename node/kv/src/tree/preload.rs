@@ -32,7 +32,6 @@ pub(super) struct Ahead {
     leaves: usize,
 }
 
-#[doc(hidden)]
 impl Tree<'_> {
     /// Returns whether preloading has any effect.
     #[inline]

@@ -27,7 +27,7 @@ fn has_logged(node: &Node, text: &str) -> Result<()> {
 
 async fn background(node: &Node, unobserved: &mut Unobserved) -> Result<()> {
     say(&node.addr(), "AUTH nobody wrong").await?;
-    set(node, "log_level", "info,caskade_node=debug").await?;
+    set(node, "log_level", "info,caskade=debug").await?;
     say(&node.addr(), "AUTH nobody wrong").await?;
     let logs_the_second = async || {
         ensure!(node.log().matches("log-in failed").count() == 1, "{}", node.log());

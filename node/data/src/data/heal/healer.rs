@@ -57,7 +57,6 @@ pub(super) struct HealCounters {
 }
 
 /// Restores the damaged records of this node's store.
-#[doc(hidden)]
 pub struct Healer {
     pub(super) shared: Arc<Shared>,
     pub(super) cells: Arc<Cells>,

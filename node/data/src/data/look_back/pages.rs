@@ -22,7 +22,6 @@ impl LookBack {
     ///
     /// # Errors
     /// The disk failed.
-    #[doc(hidden)]
     pub async fn pages(
         self: Arc<Self>,
         (partition, id): (Partition, TreeId),
@@ -41,7 +40,6 @@ impl LookBack {
     }
 
     /// Returns whether this node's copy of a partition has keys of another database than 0.
-    #[doc(hidden)]
     pub fn has_types(&self, partition: Partition) -> bool {
         let spaces = self.shared.engine.spaces(partition);
         spaces.iter().any(|(space, _)| matches!(space, Space::Keys(1..)))

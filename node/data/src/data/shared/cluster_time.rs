@@ -22,7 +22,6 @@ const SHOWN_WITHIN_US: u64 = 1_000_000;
 const GUESS_PAUSE_MS: u64 = 50;
 
 /// This node's estimate of cluster time.
-#[doc(hidden)]
 pub struct ClusterTime {
     clock: Mutex<ClusterClock>,
     /// The latest time that TIME has shown here, or to a script that wrote here. Written under the lock.

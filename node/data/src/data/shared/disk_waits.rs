@@ -24,7 +24,6 @@ pub(super) const RELAPSE_MS: u64 = 600_000;
 
 /// Result of the last sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Waited {
     /// Longest wait that lasts now, in milliseconds.
     pub now_ms: u64,
@@ -91,7 +90,6 @@ impl Judge {
 
 /// The waits of this node for its disk.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct DiskWaits {
     judge: Mutex<Judge>,
     /// Counts the begins and ends of rounds of maintenance: odd during a round.

@@ -45,7 +45,6 @@ const FULL_MS: u64 = 1_000;
 const LACKING_MS: u64 = 2_000;
 
 /// Free space of this node's disk, and the last known disk states of other nodes.
-#[doc(hidden)]
 pub struct Disks {
     node: NodeId,
     engine: Store,

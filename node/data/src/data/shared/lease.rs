@@ -23,7 +23,6 @@ pub(crate) struct Lease {
 
 /// The lease of this node, and the reason if it has none.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct OwnLease {
     host: Host,
     progress: Progress,

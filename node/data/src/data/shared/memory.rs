@@ -47,7 +47,6 @@ const PEAKS: usize = 16;
 const HYSTERESIS_PERCENT: u64 = 2;
 
 /// The memory of all nodes.
-#[doc(hidden)]
 pub struct Memory {
     node: NodeId,
     engine: Store,

@@ -78,7 +78,6 @@ impl Redundancy {
     }
 
     /// Returns the highest number of followers that a write needs in this state.
-    #[doc(hidden)]
     pub fn followers_min_in(&self, state: &ClusterState) -> usize {
         self.followers_min().unwrap_or_else(|| state.most_followers_by_default())
     }

@@ -79,7 +79,6 @@ impl Walker {
 
     /// Reads the next round of a reader of many partitions from this node's copies into memory, and returns
     /// the part of each partition; `None` if the store fits into the page cache.
-    #[doc(hidden)]
     pub async fn next_round(&self, asked: Vec<(Partition, u64)>) -> Option<Vec<Portion>> {
         let engine = self.shared.engine.clone();
         engine.exceeds_cache().then_some(())?;

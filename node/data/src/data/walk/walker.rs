@@ -21,7 +21,6 @@ const DAMAGED_PAUSE: Duration = Duration::from_millis(200);
 pub(super) const UNSERVED_PAUSE: Duration = Duration::from_millis(20);
 
 /// The partitions that a walk covers.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reach {
     /// All.
@@ -33,7 +32,6 @@ pub enum Reach {
 }
 
 /// Answers requests about the keys of many partitions, with the help of their primaries.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct Walker {
     pub(super) shared: Arc<Shared>,

@@ -35,7 +35,6 @@ pub trait Probe {
     fn side(&self) -> Side;
 
     /// Returns whether input has arrived that was not read.
-    #[doc(hidden)]
     fn has_unread(&self) -> bool {
         false
     }
@@ -46,7 +45,6 @@ pub trait Probe {
     }
 
     /// Returns whether a simulated client has come through the port that is only a sentinel.
-    #[doc(hidden)]
     fn is_of_sentinel(&self) -> bool {
         false
     }

@@ -61,7 +61,6 @@ pub async fn serve(
 }
 
 /// Answers health checks on `listener` until the start has ended, and then those that it has accepted.
-#[doc(hidden)]
 pub async fn serve_while_starting(security: Security, listener: TcpListener, start: Start) {
     let has_ended = start.has_ended();
     let site = Site { security, phase: Phase::Starting(start) };

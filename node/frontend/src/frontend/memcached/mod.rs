@@ -11,7 +11,6 @@
 //! room for them. The cas value is the record's version; unlike in memcached, a new expiry alone changes it.
 
 #[cfg(any(test, feature = "internals"))]
-#[doc(hidden)]
 pub mod fuzz;
 mod gate;
 mod listing;

@@ -9,7 +9,6 @@ mod commands;
 mod counter;
 mod encoder;
 #[cfg(any(test, feature = "internals"))]
-#[doc(hidden)]
 pub mod fuzz;
 
 mod habits;
@@ -36,7 +35,6 @@ mod watched;
 mod written;
 
 #[cfg(feature = "internals")]
-#[doc(hidden)]
 pub use self::commands::parameter_of;
 pub(super) use self::counter::Early;
 pub use self::serve::{serve_after_start, serve_streams};

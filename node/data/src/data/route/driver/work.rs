@@ -98,10 +98,8 @@ pub struct Work {
     /// May be called when it has its first locks, to add the parts that have arrived meanwhile.
     pub late_parts: Option<LateParts>,
     /// Its place if it has to wait for memory.
-    #[doc(hidden)]
     pub arrival: crate::pool::Arrival,
     /// Its receipt, if it is the piece of another node.
-    #[doc(hidden)]
     pub receipt: Option<Box<crate::kv::Once>>,
 }
 

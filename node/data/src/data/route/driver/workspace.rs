@@ -233,7 +233,6 @@ impl Workspace {
 
     /// Reserves memory for a body: for its interpreter, or for one more reply. Aborts the transaction and
     /// returns `false` if there is no room now; the driver then repeats it when there is.
-    #[doc(hidden)]
     pub fn reserve(&mut self, part: Part, bytes: u64) -> bool {
         let meter = &self.inputs.meter;
         let fits = if let Part::Replies = part { meter.add(part, bytes) } else { meter.set(part, bytes) };
@@ -244,7 +243,6 @@ impl Workspace {
     }
 
     /// Returns the grant of a large reply that outlasts the transaction.
-    #[doc(hidden)]
     pub fn count_reply(&self, bytes: usize) -> Option<Grant> {
         let pool = &self.inputs.driver.shared().pool;
         (bytes as u64 > pool.uncounted()).then(|| pool.count(Share::Work, bytes as u64))
@@ -313,7 +311,6 @@ impl Workspace {
     }
 
     /// Returns the reply of TIME, in microseconds since 1970. The next writers of its keys get later ones.
-    #[doc(hidden)]
     pub fn show_time_us(&mut self) -> u64 {
         *self.shown_us.insert(self.inputs.driver.show_time_us())
     }

@@ -93,7 +93,6 @@ impl Slice {
 
     /// Adds a message, or the parts of a MULTI that watches no key, flushes nothing, and shows no version.
     /// There is at least one. Closes `in_flight` if they have started at once, without a place in the log.
-    #[doc(hidden)]
     pub fn add_parts(
         &self,
         sequencer: &Sequencer,
