@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::config::Settings;
-use crate::data::Plane;
-use crate::host::Host;
-use crate::id::{ClusterId, NodeId};
+use caskade_base::host::Host;
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_cluster::net::Peers;
+use caskade_cluster::topology::Agreement;
+use caskade_config::Settings;
+use caskade_data::Plane;
+
 use crate::lifecycle::Lifecycle;
-use crate::net::Peers;
-use crate::topology::Agreement;
 
 /// A node's identity and settings, and its access to clocks, peers, the topology log and the partitions. Each
 /// role keeps only those that it uses.

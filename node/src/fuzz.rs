@@ -9,16 +9,19 @@
 
 pub(crate) use caskade_cluster::fuzz::same_again;
 
-use crate::{data, frontend, net, runtime, script, topology};
+use caskade_cluster::{net, topology};
+use caskade_frontend::script;
+
+use crate::runtime;
 
 /// Parses the input as commands of Redis's protocol.
 pub fn resp(input: &[u8]) {
-    frontend::resp::fuzz::run(input);
+    caskade_frontend::resp::fuzz::run(input);
 }
 
 /// Parses the input as commands of memcached's protocol.
 pub fn memcached(input: &[u8]) {
-    frontend::memcached::fuzz::run(input);
+    caskade_frontend::memcached::fuzz::run(input);
 }
 
 /// Decodes the input as frames of a link between peers.
@@ -29,10 +32,10 @@ pub fn frames(input: &[u8]) {
 /// Decodes the input as a message that frames or gossip carry.
 pub fn messages(input: &[u8]) {
     let Some((kind, bytes)) = input.split_first() else { return };
-    let kinds = data::fuzz::KINDS + runtime::fuzz::KINDS + 1;
+    let kinds = caskade_data::fuzz::KINDS + runtime::fuzz::KINDS + 1;
     match kind % kinds {
-        kind if kind < data::fuzz::KINDS => data::fuzz::run(kind, bytes),
-        kind if kind < kinds - 1 => runtime::fuzz::run(kind - data::fuzz::KINDS, bytes),
+        kind if kind < caskade_data::fuzz::KINDS => caskade_data::fuzz::run(kind, bytes),
+        kind if kind < kinds - 1 => runtime::fuzz::run(kind - caskade_data::fuzz::KINDS, bytes),
         _ => topology::fuzz(bytes),
     }
 }
@@ -45,12 +48,13 @@ pub fn scripts(input: &[u8]) {
 /// Returns the initial corpus: the target's name and the input.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let message = |kind: u8, bytes: Vec<u8>| ("messages", [&[kind], &bytes[..]].concat());
-    let of_data = data::fuzz::seeds().into_iter().map(|(kind, bytes)| message(kind, bytes));
-    let of_node =
-        runtime::fuzz::seeds().into_iter().map(|(kind, bytes)| message(kind + data::fuzz::KINDS, bytes));
+    let of_data = caskade_data::fuzz::seeds().into_iter().map(|(kind, bytes)| message(kind, bytes));
+    let of_node = runtime::fuzz::seeds()
+        .into_iter()
+        .map(|(kind, bytes)| message(kind + caskade_data::fuzz::KINDS, bytes));
     let mut seeds: Vec<_> = of_data.chain(of_node).collect();
-    seeds.extend(frontend::resp::fuzz::seeds().into_iter().map(|bytes| ("resp", bytes)));
-    seeds.extend(frontend::memcached::fuzz::seeds().into_iter().map(|bytes| ("memcached", bytes)));
+    seeds.extend(caskade_frontend::resp::fuzz::seeds().into_iter().map(|bytes| ("resp", bytes)));
+    seeds.extend(caskade_frontend::memcached::fuzz::seeds().into_iter().map(|bytes| ("memcached", bytes)));
     seeds.extend(script::fuzz::seeds().into_iter().map(|bytes| ("scripts", bytes)));
     seeds.extend(net::fuzz::seeds().into_iter().map(|bytes| ("frames", bytes)));
     seeds
@@ -59,11 +63,11 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use caskade_cluster::fuzz::MESSAGE_BYTES_MAX;
+    use caskade_cluster::net::wire;
     use proptest::prelude::*;
     use proptest::sample::Index;
 
     use super::*;
-    use crate::net::wire;
 
     type Target = fn(&[u8]);
     const TARGETS: [(&str, Target); 5] = [
@@ -102,7 +106,7 @@ mod tests {
         // outcomes.
         let action = [&[0, 0, 0][..], &[8, 0].repeat(200_000)].concat();
         messages(&action);
-        assert!(wire::decode::<crate::kv::Action, MESSAGE_BYTES_MAX>(&[8, 0].repeat(200_000)).is_err());
+        assert!(wire::decode::<caskade_kv::Action, MESSAGE_BYTES_MAX>(&[8, 0].repeat(200_000)).is_err());
         messages(&[&[1, 0][..], &[10, 1, 1, 0].repeat(100_000)].concat());
         messages(&[&[0, 0, 0][..], &[22, 0, 1, 0, 0].repeat(100_000)].concat());
     }

@@ -8,13 +8,12 @@ mod dismissal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use caskade_base::host::{Host, blocking};
+use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::standing::STANDING_NOTE;
+use caskade_data::Plane;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-
-use crate::cluster::standing::STANDING_NOTE;
-use crate::cluster::state::ClusterState;
-use crate::data::Plane;
-use crate::host::{Host, blocking};
 
 /// The steps towards the end of this process's service. None of them is ever taken back.
 pub struct Lifecycle {
@@ -223,7 +222,7 @@ mod tests {
     }
 
     fn serving() -> Lifecycle {
-        let (host, plane) = crate::data::serving_alone();
+        let (host, plane) = caskade_data::serving_alone();
         assert!(plane.has_lease());
         Lifecycle::new(host, plane)
     }

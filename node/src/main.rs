@@ -1,6 +1,6 @@
 //! `caskd`: one Caskade node. All of it is in the library, so that it is compiled once.
 
-use caskade_node::pool::audit::Audited;
+use caskade_base::pool::audit::Audited;
 
 #[global_allocator]
 static ALLOCATOR: Audited<mimalloc::MiMalloc> = Audited(mimalloc::MiMalloc);

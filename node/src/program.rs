@@ -20,7 +20,15 @@ use anyhow::Context as _;
 use caskade_api::doctor::Severity;
 use caskade_api::manual::{self, Shell};
 use caskade_api::{EXIT_NO_MEMBER, arguments};
+use caskade_base::machine;
 use caskade_base::platform::own_program;
+use caskade_base::supervise::{EXIT_PART_ENDED, Part, PartEnded, Supervisor, contained};
+use caskade_config::logging::{self, Level, Log};
+use caskade_config::{CommandLine, Loaded, LogFormat, Problem, ServerArgs, Settings};
+use caskade_frontend::http;
+use caskade_frontend::security::Security;
+use caskade_frontend::starting::{Protocol, Start, WaitingRoom};
+use caskade_frontend::threads::ClientThreads;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::FutureExt as _;
 use futures::future::{OptionFuture, join};
@@ -29,14 +37,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::config::{self, CommandLine, Loaded, LogFormat, Problem, ServerArgs, Settings};
-use crate::frontend::http;
-use crate::frontend::security::Security;
-use crate::frontend::starting::{Protocol, Start, WaitingRoom};
-use crate::frontend::threads::ClientThreads;
 use crate::lifecycle::Refusal;
-use crate::logging::{self, Level, Log};
-use crate::machine;
 use crate::redis_flags::with_counterpart;
 use crate::runtime::check::examine;
 use crate::runtime::listener::listen;
@@ -44,7 +45,6 @@ use crate::runtime::memory::{fit_allocator, within_memory};
 use crate::runtime::preflight::{self, NotStarted, Preflight};
 use crate::runtime::reload::Reload;
 use crate::runtime::{Node, founded, known_users, note_last_words, service_manager};
-use crate::supervise::{EXIT_PART_ENDED, Part, PartEnded, Supervisor, contained};
 
 /// Time limit for the process to stop after a part of the node has ended.
 const FORCED_END: Duration = Duration::from_secs(5);
@@ -137,13 +137,16 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
     }
     let program = std::env::args_os().next().unwrap_or_else(|| "caskd".into());
     let command_line = CommandLine::new(&program, &args.server, std::env::vars());
-    let Loaded { settings, warnings } = match config::load_with_conflicts(&args.server, std::env::vars()) {
-        Ok((loaded, conflicts)) if conflicts.is_empty() => loaded,
-        Ok((loaded, conflicts)) if args.command.is_none() => {
-            return fail(&format!("{}\n", with_obstacles(&loaded.settings, conflicts, command_line)), 1);
-        }
-        Ok((_, problems)) | Err(problems) => return fail(&format!("{}\n", NotStarted::from(problems)), 1),
-    };
+    let Loaded { settings, warnings } =
+        match caskade_config::load_with_conflicts(&args.server, std::env::vars()) {
+            Ok((loaded, conflicts)) if conflicts.is_empty() => loaded,
+            Ok((loaded, conflicts)) if args.command.is_none() => {
+                return fail(&format!("{}\n", with_obstacles(&loaded.settings, conflicts, command_line)), 1);
+            }
+            Ok((_, problems)) | Err(problems) => {
+                return fail(&format!("{}\n", NotStarted::from(problems)), 1);
+            }
+        };
     if let Some(Command::Config { json }) = args.command {
         return show_settings(&settings, &warnings, json);
     }
@@ -262,10 +265,14 @@ fn print_error(text: &str) {
 
 /// Runs `caskd config`. The warnings about saved values are a part of the answer, on standard error.
 fn show_settings(settings: &Settings, warnings: &[String], json: bool) -> ExitCode {
-    for warning in warnings.iter().filter(|warning| warning.contains(config::SAVED_FILE)) {
+    for warning in warnings.iter().filter(|warning| warning.contains(caskade_config::SAVED_FILE)) {
         print_error(&format!("warning: {warning}\n"));
     }
-    let text = if json { format!("{:#}\n", config::render_json(settings)) } else { config::render(settings) };
+    let text = if json {
+        format!("{:#}\n", caskade_config::render_json(settings))
+    } else {
+        caskade_config::render(settings)
+    };
     print(text.as_bytes())
 }
 

@@ -1,9 +1,8 @@
 //! The settings against the crates that use them: the page that lists them, and bounds that must agree.
 
+use caskade_cluster::net::wire::BODY_BYTES_MAX;
+use caskade_config::{Changes, SETTINGS, ServerArgs, Settings, load};
 use clap::{CommandFactory as _, Parser};
-
-use crate::config::{Changes, SETTINGS, ServerArgs, Settings, load};
-use crate::net::wire::BODY_BYTES_MAX;
 
 #[derive(Parser)]
 struct Caskd {
@@ -45,7 +44,7 @@ fn page() -> String {
             page += &format!("\n## {group}\n");
         }
         let default = default.map_or_else(|| "not set".to_owned(), |value| format!("`{value}`"));
-        let in_redis = crate::frontend::resp::parameter_of(setting.key).filter(|name| *name != setting.key);
+        let in_redis = caskade_frontend::resp::parameter_of(setting.key).filter(|name| *name != setting.key);
         let changes = match (setting.changes(), in_redis) {
             (Changes::Live, Some(name)) => format!(" Live, also as `{name}`."),
             (Changes::Live, None) => " Live.".to_owned(),

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::supervise::Supervisor;
+use caskade_config::Settings;
 use caskade_engine::Record;
 use caskade_engine::options::MergeWindow;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{PARTITIONS, partition_of};
-use caskade_node::config::Settings;
-use caskade_node::kv::{Action, Condition, ExpiryPolicy, Operation, Outcome, Step, Transaction};
+use caskade_kv::{Action, Condition, ExpiryPolicy, Operation, Outcome, Step, Transaction};
 use caskade_node::runtime::Node;
-use caskade_node::supervise::Supervisor;
 use futures::future::join_all;
 use tokio::net::TcpListener;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_node::config::Settings;
-use caskade_node::exchange::Ticket;
-use caskade_node::kv::{Action, Condition, Deadline, ExpiryPolicy, Failure, Operation, Outcome};
+use caskade_base::exchange::Ticket;
+use caskade_base::supervise::Supervisor;
+use caskade_config::Settings;
+use caskade_kv::{Action, Condition, Deadline, ExpiryPolicy, Failure, Operation, Outcome};
 use caskade_node::runtime::Node;
-use caskade_node::supervise::Supervisor;
 use tokio::net::TcpListener;
 
 const SECRET: &str = "a secret for the tests of one process";

@@ -12,12 +12,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_node::cluster::report::NodeReport;
-use caskade_node::cluster::state::{Announcement, StoreCondition};
-use caskade_node::cluster::time::TimeReport;
-use caskade_node::id::{ClusterId, NodeId};
-use caskade_node::identity::{ClusterSecret, Identity};
-use caskade_node::net::{Class, DialError, Handler, Network, NetworkConfig, Responder, wire};
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_base::identity::{ClusterSecret, Identity};
+use caskade_cluster::net::{Class, DialError, Handler, Network, NetworkConfig, Responder, wire};
+use caskade_cluster::state::report::NodeReport;
+use caskade_cluster::state::time::TimeReport;
+use caskade_cluster::state::{Announcement, StoreCondition};
 use caskade_tests::{Builder, Cluster, Node, binary, eventually, run, with_cluster};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -109,7 +109,7 @@ fn announcement(node: NodeId, incarnation: u64) -> Announcement {
         weight: 100,
         weight_given: true,
         build: "0.0.0".into(),
-        protocol: caskade_node::cluster::protocol::PROTOCOL_MAX,
+        protocol: caskade_cluster::state::protocol::PROTOCOL_MAX,
         protocol_min: 1,
         store: StoreCondition::Whole,
     }

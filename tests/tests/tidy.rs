@@ -39,12 +39,21 @@ const ARCHITECTURE_LINES_MAX: usize = 250;
 const BANNED: [&str; 9] =
     ["tells", "says", "goes", "comes", "is none", "does without", "is told", "anew", "afresh"];
 /// Files whose doc comments are help texts.
-const HELP: [&str; 2] = ["node/config/src/config/table.rs", "cli/src/args.rs"];
+const HELP: [&str; 2] = ["node/config/src/table.rs", "cli/src/args.rs"];
 /// Folders whose code reads no clock, does no I/O and does not depend on the order of a hash table.
 const PURE: [&str; 4] =
-    ["node/kv/src/", "node/commands/src/", "node/cluster/src/cluster/", "node/data/src/partition/"];
-const IMPURE: [&str; 8] =
-    ["tokio", "std::fs", "Instant", "SystemTime", "HashMap", "crate::clock", "crate::host", "caskade_base"];
+    ["node/kv/src/", "node/commands/src/", "node/cluster/src/state/", "node/data/src/partition/"];
+const IMPURE: [&str; 9] = [
+    "tokio",
+    "std::fs",
+    "Instant",
+    "SystemTime",
+    "HashMap",
+    "caskade_base::clock",
+    "caskade_base::disk",
+    "caskade_base::durable",
+    "caskade_base::host",
+];
 
 #[test]
 fn names_in_documents_exist() -> Result<()> {

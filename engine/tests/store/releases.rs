@@ -1,6 +1,5 @@
 //! The stores and snapshots of the releases open whole, and the programs of 13ac6ed compile and run.
 
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_api::glob;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::glob;
 use crate::pool::{Pool, Share};
 
 /// Bytes of messages that may wait for one subscriber, as in Redis. Above it, its connection ends.

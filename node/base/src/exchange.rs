@@ -12,10 +12,10 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
+use caskade_kv::{Answer, Failure};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::kv::{Answer, Failure};
 use crate::pool::Arrival;
 
 /// A thread or task that sleeps while it has nothing to do, or a queue that is sent at the end of a batch.
@@ -229,8 +229,9 @@ pub fn abandoned() -> Failure {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use caskade_kv::Outcome;
+
     use super::*;
-    use crate::kv::Outcome;
 
     #[derive(Default)]
     struct Counting(AtomicUsize);

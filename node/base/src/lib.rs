@@ -1,8 +1,5 @@
 //! The parts that all others of a node use: names, clocks, tasks, small files, and state that front ends and
 //! data plane share.
-//!
-//! Internal: `caskade_node` is the interface, and only what it shows stays compatible. The root imports the
-//! modules of lower crates, so that `crate::` paths are the same in all crates of the node.
 
 pub mod channels;
 pub mod clock;
@@ -21,6 +18,3 @@ pub mod pool;
 pub mod reserve;
 pub mod supervise;
 pub mod tracking;
-
-use caskade_api::glob;
-use caskade_kv as kv;

@@ -22,8 +22,9 @@ use bytes::Bytes;
 
 pub use self::meter::{Meter, Part};
 pub use self::queue::Arrival;
+use caskade_kv::{Failure, Outcome};
+
 use self::queue::Queue;
-use crate::kv::{Failure, Outcome};
 
 /// Bytes of a value or a reply that need no grant. The weight of their command covers them.
 const UNCOUNTED_BYTES: u64 = 4 << 10;

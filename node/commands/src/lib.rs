@@ -3,8 +3,6 @@
 //!
 //! A family, such as `string`, is one file with its rows, functions and tests. The data plane does not know
 //! this crate: the node passes it [`function`].
-//!
-//! Internal: `caskade_node` is the interface, and only what it shows stays compatible.
 
 pub mod acl;
 pub mod arguments;

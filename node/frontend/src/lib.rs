@@ -1,22 +1,51 @@
-//! The side of the clients: [`frontend`] serves their protocols, [`access`] checks their permissions, and
-//! [`script`] runs their Lua.
+//! The front ends: the servers for Redis, memcached and HTTP clients. They reach keys through the
+//! [data plane](caskade_data::Plane), and all that lies above them through [`node::Node`].
 //!
-//! Internal: `caskade_node` is the interface, and only what it shows stays compatible. The root imports the
-//! modules of lower crates, so that `crate::` paths are the same in all crates of the node.
+//! `server` accepts clients, `threads` runs their connections, `connection` is one of them, `pipeline` holds
+//! its pending replies, for every protocol; `resp` and `memcached` implement `protocol::ClientProtocol`.
+//! `batched` reads and writes many sockets at once, and `arrival` measures how long their input has waited.
+//! `http` has health checks and metrics, on a server of its own.
+//!
+//! Invariants: replies are in the order of their commands; a command sees the effects of the commands before
+//! it on its connection (`order`); every buffer is bounded (`connection_memory`).
 
 pub mod access;
-pub mod frontend;
+mod arrival;
+mod batched;
+mod blocked;
+pub mod bugs;
+mod capacity;
+mod certificate;
+mod client_stream;
+pub mod clients;
+mod connection;
+mod connection_memory;
+pub mod context;
+mod databases;
+mod depth;
+mod error_codes;
+pub mod flush;
+pub mod http;
+pub mod limits;
+pub mod memcached;
+mod monitor;
+pub mod node;
+mod order;
+mod pipeline;
+mod protocol;
+mod read_ahead;
+pub mod resp;
 mod rows;
 pub mod script;
-
-use caskade_api as api;
-use caskade_api::glob;
-use caskade_base::{
-    channels, clock, databases, documents, durable, exchange, host, id, machine, mutation, pool, supervise,
-    tracking,
-};
-#[cfg(any(test, feature = "internals"))]
-use caskade_cluster::fuzz;
-use caskade_config::{config, logging};
-use caskade_data::data;
-use caskade_kv as kv;
+pub mod security;
+mod server;
+mod shared_state;
+pub mod slowlog;
+pub mod starting;
+pub mod stats;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+pub mod threads;
+pub mod tls;

@@ -4,8 +4,6 @@
 //! [`Transaction`] has several actions on keys, and [`conclude()`] evaluates it as one. If the keys lie in
 //! several partitions, [`TwoPhase`] has the messages to them. A [`Call`] is a step that runs a [`Function`].
 //! Keys that are no strings are in [`collection`].
-//!
-//! The crate `caskade-kv` is internal: `caskade_node::kv` is the interface.
 
 mod action;
 mod alarm;

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use caskade_cluster::net::Refused;
+use caskade_config::logging;
+
 use super::Admin;
-use crate::logging;
-use crate::net::Refused;
 
 /// Pause between two readings of the counters.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use caskade_api::{DISK_OVERDUE, DiskStatus};
+use caskade_base::disk::DiskState;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::plan::{DiskRoom, DiskRooms};
+
 use super::Admin;
-use crate::api::{DISK_OVERDUE, DiskStatus};
-use crate::cluster::plan::{DiskRoom, DiskRooms};
-use crate::cluster::state::ClusterState;
-use crate::disk::DiskState;
-use crate::id::NodeId;
 use crate::member::{Heard, overdue_text};
 
 impl Admin {

@@ -6,15 +6,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::documents::{DOCUMENT_BYTES_MAX, Document, DocumentName};
+use caskade_base::id::{Epoch, NodeId};
+use caskade_cluster::state::{Change, ClusterState, Verdict};
+use caskade_kv::refusals::Refused;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::Admin;
-use crate::cluster::state::{Change, ClusterState, Verdict};
 use crate::control::{ControlAnswer, ControlRequest};
-use crate::documents::{DOCUMENT_BYTES_MAX, Document, DocumentName};
-use crate::id::{Epoch, NodeId};
-use crate::kv::refusals::Refused;
 use crate::member::MemberBug;
 
 /// Time for which a change waits for this node to receive the committed text.

@@ -7,14 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caskade_api::{GiveUpAnswer, GivenUpPartition, seconds};
+use caskade_base::id::{NodeId, Partition};
+use caskade_cluster::state::absence::Absence;
+use caskade_cluster::state::{Cause, Change, ClusterState, Loss, Verdict};
+use caskade_data::{DamagedPartition, DamagedRecord};
 use caskade_engine::slots::all_partitions;
 
 use super::Admin;
-use crate::api::{GiveUpAnswer, GivenUpPartition, seconds};
-use crate::cluster::absence::Absence;
-use crate::cluster::state::{Cause, Change, ClusterState, Loss, Verdict};
-use crate::data::{DamagedPartition, DamagedRecord};
-use crate::id::{NodeId, Partition};
 
 /// How often the primaries are asked for further damaged records, of which an answer names a part.
 const REMOVAL_ROUNDS: u32 = 100;

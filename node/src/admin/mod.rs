@@ -16,16 +16,17 @@ mod work;
 
 use std::sync::Arc;
 
-use crate::config::Settings;
+use caskade_base::host::Host;
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_cluster::net::Peers;
+use caskade_cluster::topology::Agreement;
+use caskade_config::Settings;
+use caskade_data::Plane;
+
 use crate::context::Context;
 use crate::control::Control;
-use crate::data::Plane;
-use crate::host::Host;
-use crate::id::{ClusterId, NodeId};
 use crate::lifecycle::Lifecycle;
 use crate::member::{AddressBook, Member};
-use crate::net::Peers;
-use crate::topology::Agreement;
 
 /// This node as operators use it.
 pub struct Admin {

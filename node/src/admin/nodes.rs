@@ -1,8 +1,9 @@
 //! Operations on one node (`caskctl node`): this node proposes a change for each.
 
+use caskade_api::Accepted;
+use caskade_cluster::state::{Announcement, Change, Verdict};
+
 use super::Admin;
-use crate::api::Accepted;
-use crate::cluster::state::{Announcement, Change, Verdict};
 use crate::member::{HAND_OVER_TIMEOUT, has_successors};
 
 impl Admin {

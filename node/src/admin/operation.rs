@@ -2,11 +2,11 @@
 
 use std::str::FromStr;
 
-use crate::cluster::operations::AdminOperation;
-use crate::cluster::plan::Question;
-use crate::cluster::state::ClusterState;
-use crate::documents::DocumentName;
-use crate::id::NodeId;
+use caskade_base::documents::DocumentName;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::operations::AdminOperation;
+use caskade_cluster::state::plan::Question;
 
 /// Syntax of the commands.
 pub(super) const USAGE: &str = "CASK.PLAN STATUS | PAUSE | RESUME | ABORT | THROTTLE BYTES-PER-S|DEFAULT | \
@@ -191,9 +191,10 @@ fn member_or_replaced(state: &ClusterState, name: &str) -> Result<NodeId, String
 
 #[cfg(test)]
 mod tests {
+    use caskade_base::id::ClusterId;
+    use caskade_cluster::state::{Announcement, Change, StoreCondition};
+
     use super::*;
-    use crate::cluster::state::{Announcement, Change, StoreCondition};
-    use crate::id::ClusterId;
 
     fn cluster() -> ClusterState {
         let founder = Announcement {

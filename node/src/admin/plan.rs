@@ -7,14 +7,14 @@
 use std::str::FromStr;
 
 use bytes::Bytes;
+use caskade_api::{PlanAnswer, PlanPreview};
+use caskade_base::documents::DocumentName;
+use caskade_cluster::state::operations::{AdminOperation, Basis};
+use caskade_cluster::state::plan::{self, Question};
+use caskade_cluster::state::{Change, ClusterState, Verdict};
 
 use super::Admin;
 use super::operation::{Request, USAGE, parse, staged, text, words_of};
-use crate::api::{PlanAnswer, PlanPreview};
-use crate::cluster::operations::{AdminOperation, Basis};
-use crate::cluster::plan::{self, Question};
-use crate::cluster::state::{Change, ClusterState, Verdict};
-use crate::documents::DocumentName;
 
 /// Rate by which a preview estimates the time of copies that have no limit: about that of a gigabit link.
 const ASSUMED_BYTES_PER_S: u64 = 100 << 20;

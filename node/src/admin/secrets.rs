@@ -7,14 +7,14 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use caskade_api::SecretsMatch;
+use caskade_base::identity::ClusterSecret;
+use caskade_cluster::net::secret_pair::SecretPairProof;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use super::Admin;
-use crate::api::SecretsMatch;
 use crate::control::{ControlAnswer, ControlRequest};
-use crate::identity::ClusterSecret;
-use crate::net::secret_pair::SecretPairProof;
 
 /// Pause between two comparisons, and the time limit of one.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -4,21 +4,21 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use caskade_api::STORE_FOLDER;
 use caskade_api::advice::{CHECKED_SETTINGS, NO_SECRET_WARNING, SHARED_SETTINGS};
+use caskade_api::sorting::IndexSort;
+use caskade_api::{
+    Event, NodeCondition, NodeRow, Nodes, PeerStats, STORE_FOLDER, SnapshotMade, Status, Task,
+};
+use caskade_base::id::NodeId;
+use caskade_cluster::state::operations::Membership;
+use caskade_cluster::state::time::is_wrong;
+use caskade_cluster::state::{ClusterState, MemberStatus, plan, view};
+use caskade_cluster::topology::{Spread, may_vote};
+use caskade_config::logging;
 use caskade_engine::slots::all_partitions;
 
 use super::Admin;
-use crate::api::sorting::IndexSort;
-use crate::api::{Event, NodeCondition, NodeRow, Nodes, PeerStats, SnapshotMade, Status, Task};
-use crate::cluster::operations::Membership;
-use crate::cluster::state::{ClusterState, MemberStatus};
-use crate::cluster::time::is_wrong;
-use crate::cluster::{plan, view};
-use crate::id::NodeId;
-use crate::logging;
 use crate::member::{BUILD, Heard, clock_text};
-use crate::topology::{Spread, may_vote};
 
 /// Age of a report, in milliseconds, above which it no longer counts as present.
 const REPORT_FRESH_MS: u64 = 10_000;
@@ -92,7 +92,7 @@ impl Admin {
 
     fn shared_flags(&self) -> Vec<String> {
         let is_shared = |key: &str| SHARED_SETTINGS.contains(&key) || CHECKED_SETTINGS.contains(&key);
-        let mut given = crate::config::pairs(&self.settings);
+        let mut given = caskade_config::pairs(&self.settings);
         given.retain(|(key, _)| is_shared(key) && self.settings.is_explicit(key));
         given.iter().map(|(key, value)| format!("--{}={value}", key.replace('_', "-"))).collect()
     }

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use caskade_api::{Task, WorkAnswer};
+
 use super::Admin;
-use crate::api::{Task, WorkAnswer};
 
 /// A question about background work, or its begin.
 type Step = fn(&Admin) -> bool;

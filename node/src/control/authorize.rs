@@ -3,12 +3,13 @@
 
 use std::fmt::Display;
 
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_cluster::net::Refused;
+use caskade_cluster::state::Announcement;
+use caskade_cluster::state::operations::Membership;
+
 use super::Control;
 use super::message::{ControlAnswer, ControlRequest, Descent, Envelope};
-use crate::cluster::operations::Membership;
-use crate::cluster::state::Announcement;
-use crate::id::{ClusterId, NodeId};
-use crate::net::Refused;
 
 impl Control {
     /// Counts a rejection of a peer's message, and logs it if a log line is due.

@@ -8,17 +8,17 @@
 
 use std::collections::BTreeMap;
 
+use caskade_base::id::{Epoch, NodeId};
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::net::wire;
+use caskade_cluster::state::branch::Branch;
+use caskade_cluster::state::{ClusterState, MemberStatus};
 use parking_lot::Mutex;
 
 use super::Control;
 use super::generation::record_superseded;
 use super::message::{ControlAnswer, Descent};
-use crate::cluster::branch::Branch;
-use crate::cluster::state::{ClusterState, MemberStatus};
-use crate::id::{Epoch, NodeId};
 use crate::lifecycle::Refusal;
-use crate::mutation::{Mutation, planted};
-use crate::net::wire;
 
 /// Name of the store's metadata entry with the [`Branch`], in bincode.
 pub(crate) const BRANCH_NOTE: &str = "branch";

@@ -12,14 +12,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_api::sorting::IndexSort;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::takeover::Generation;
 
 use super::Control;
 use super::message::{ControlAnswer, ControlRequest, Envelope};
-use crate::api::sorting::IndexSort;
-
-use crate::cluster::state::ClusterState;
-use crate::cluster::takeover::Generation;
-use crate::id::NodeId;
 use crate::lifecycle::Refusal;
 
 /// Time limit for another node to answer a message of the topology log.
@@ -209,8 +208,9 @@ pub(crate) fn record_superseded(
 
 #[cfg(test)]
 mod tests {
+    use caskade_base::id::ClusterId;
+
     use super::*;
-    use crate::id::ClusterId;
 
     const A: Generation = Generation { number: 1, by: Some(NodeId::from_bytes([1; 32])) };
     const B: Generation = Generation { number: 1, by: Some(NodeId::from_bytes([2; 32])) };

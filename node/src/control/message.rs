@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_api::SecretsMatch;
+use caskade_base::id::{ClusterId, Epoch, NodeId};
+use caskade_cluster::net::secret_pair::SecretPairProof;
+use caskade_cluster::net::{Class, Peers, wire};
+use caskade_cluster::state::lineage::Lineage;
+use caskade_cluster::state::starts::Mark;
+use caskade_cluster::state::takeover::Generation;
+use caskade_cluster::state::time::TimeReport;
+use caskade_cluster::state::{Announcement, Change, ClusterState, Verdict};
 use serde::{Deserialize, Serialize};
-
-use crate::api::SecretsMatch;
-use crate::cluster::lineage::Lineage;
-use crate::cluster::starts::Mark;
-use crate::cluster::state::{Announcement, Change, ClusterState, Verdict};
-use crate::cluster::takeover::Generation;
-use crate::cluster::time::TimeReport;
-use crate::id::{ClusterId, Epoch, NodeId};
-use crate::net::secret_pair::SecretPairProof;
-use crate::net::{Class, Peers, wire};
 
 /// Largest control message that a node accepts, in bytes; a snapshot of the topology fits.
 pub(crate) const CONTROL_BYTES_MAX: usize = 64 << 20;

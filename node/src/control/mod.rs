@@ -25,13 +25,14 @@ pub(crate) use self::message::{
     CONTROL_BYTES_MAX, ControlAnswer, ControlRequest, Descent, Envelope, GenerationReport, Moved, ask,
 };
 pub(crate) use self::proposer::{Batch, QUEUE_MAX};
-use crate::cluster::started::Run;
+use caskade_base::host::Host;
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_cluster::net::{Peers, wire};
+use caskade_cluster::state::started::Run;
+use caskade_cluster::topology::Agreement;
+
 use crate::context::Context;
-use crate::host::Host;
-use crate::id::{ClusterId, NodeId};
 use crate::lifecycle::Lifecycle;
-use crate::net::{Peers, wire};
-use crate::topology::Agreement;
 
 /// This node among the others: its requests to them, and its check of theirs.
 pub struct Control {

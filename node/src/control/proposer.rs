@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_cluster::state::{Change, Verdict};
+use caskade_cluster::topology::{Committed, Proposal, ProposeError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::Control;
 use super::message::{ControlAnswer, ControlRequest};
-use crate::cluster::state::{Change, Verdict};
-use crate::topology::{Committed, Proposal, ProposeError};
 
 /// Maximum of changes that wait for the coordinator.
 pub(crate) const QUEUE_MAX: usize = 16_384;
@@ -176,10 +176,11 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
+    use caskade_base::id::NodeId;
+    use caskade_cluster::state::samples::announcement;
+    use caskade_cluster::state::{PrimaryRef, ReplicaRef};
+
     use super::*;
-    use crate::cluster::samples::announcement;
-    use crate::cluster::state::{PrimaryRef, ReplicaRef};
-    use crate::id::NodeId;
 
     fn batch(change: Change) -> Batch {
         (vec![change], oneshot::channel().0)

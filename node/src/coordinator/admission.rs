@@ -1,7 +1,7 @@
 //! The coordinator's decision about a node that announces itself. Pure.
 
-use crate::cluster::state::{Announcement, ClusterState, MemberStatus, StoreCondition};
-use crate::id::NodeId;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::{Announcement, ClusterState, MemberStatus, StoreCondition};
 
 /// Registration of an announced incarnation in the committed state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,11 +91,12 @@ pub(super) fn awaits_silent_node(
 
 #[cfg(test)]
 mod tests {
+    use caskade_base::id::ClusterId;
+    use caskade_cluster::state::operations::AdminOperation;
+    use caskade_cluster::state::protocol::{PROTOCOL_MAX, PROTOCOL_MIN};
+    use caskade_cluster::state::{Change, Verdict};
+
     use super::*;
-    use crate::cluster::operations::AdminOperation;
-    use crate::cluster::protocol::{PROTOCOL_MAX, PROTOCOL_MIN};
-    use crate::cluster::state::{Change, Verdict};
-    use crate::id::ClusterId;
 
     fn announcement(incarnation: u64) -> Announcement {
         Announcement {

@@ -1,15 +1,16 @@
 //! Cluster time as the coordinator grants it with the leases. The rule is in `docs/cluster-time.md`, the
-//! decisions are in [`crate::cluster::time`].
+//! decisions are in [`caskade_cluster::state::time`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::id::NodeId;
+use caskade_cluster::state::time::{TimeKeeper, TimeReport};
+
 use super::Coordinator;
 use super::duties::ROUND;
-use crate::cluster::time::{TimeKeeper, TimeReport};
 use crate::control::{ControlAnswer, ControlRequest};
-use crate::id::NodeId;
 
 impl Coordinator {
     /// Records a node's report about its clocks.

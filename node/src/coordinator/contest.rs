@@ -2,12 +2,13 @@
 //!
 //! If the registered process renews its lease, two processes use one identity, and the other one is refused.
 //! If it does not, the directory was restored in its place. The node then counts on to a new incarnation, and
-//! its start shows that the directory went back ([`crate::cluster::starts`]).
+//! its start shows that the directory went back ([`caskade_cluster::state::starts`]).
+
+use caskade_base::id::NodeId;
+use caskade_cluster::state::{Announcement, ClusterState};
 
 use super::Coordinator;
-use crate::cluster::state::{Announcement, ClusterState};
 use crate::control::ControlAnswer;
-use crate::id::NodeId;
 
 /// A second process that asks for the lease of a member.
 #[derive(Clone, Copy, Debug)]

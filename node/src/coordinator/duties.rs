@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::id::{Epoch, NodeId};
+use caskade_cluster::state::{Change, ClusterState, Member, MemberStatus};
+use caskade_cluster::topology::{Committed, Proposal};
 use tokio::sync::watch;
 
 use super::Coordinator;
-use crate::cluster::state::{Change, ClusterState, Member, MemberStatus};
 use crate::control::{ControlAnswer, ControlRequest};
-use crate::id::{Epoch, NodeId};
-use crate::topology::{Committed, Proposal};
 
 /// Interval of the coordinator's rounds.
 pub(super) const ROUND: Duration = Duration::from_millis(100);

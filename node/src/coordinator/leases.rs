@@ -1,20 +1,20 @@
 //! Leases: the coordinator registers the nodes that request one, and grants them as long as a majority of the
-//! voters confirms it (rule R9). The decisions are in [`crate::cluster::lease`].
+//! voters confirms it (rule R9). The decisions are in [`caskade_cluster::state::lease`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::id::{Incarnation, NodeId};
+use caskade_cluster::state::lease::{LeaseTable, NoLease, latest_confirmation};
+use caskade_cluster::state::time::TimeReport;
+use caskade_cluster::state::{Announcement, Change, Verdict};
 use futures::future::join_all;
 
 use super::Coordinator;
 use super::admission::{Registration, awaits_silent_node, registration};
 use super::duties::ROUND;
-use crate::cluster::lease::{LeaseTable, NoLease, latest_confirmation};
-use crate::cluster::state::{Announcement, Change, Verdict};
-use crate::cluster::time::TimeReport;
 use crate::control::{ControlAnswer, ControlRequest};
-use crate::id::{Incarnation, NodeId};
 
 /// Confirmations requested from the voters per lease.
 const CONFIRMATIONS_PER_LEASE: u64 = 8;

@@ -21,15 +21,16 @@ use parking_lot::Mutex;
 use self::contest::Contest;
 use self::duties::Seen;
 pub use self::protocol_version::supported_versions;
-use crate::cluster::lease::LeaseTable;
-use crate::cluster::time::TimeKeeper;
+use caskade_base::host::Host;
+use caskade_base::id::{Incarnation, NodeId};
+use caskade_cluster::state::lease::LeaseTable;
+use caskade_cluster::state::time::TimeKeeper;
+use caskade_cluster::topology::Agreement;
+use caskade_data::Plane;
+
 use crate::context::Context;
 use crate::control::Control;
-use crate::data::Plane;
-use crate::host::Host;
-use crate::id::{Incarnation, NodeId};
 use crate::lifecycle::Lifecycle;
-use crate::topology::Agreement;
 
 /// The coordinator's role on this node, whether it is the coordinator or not.
 pub struct Coordinator {

@@ -3,9 +3,10 @@
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
+use caskade_cluster::state::protocol::{self, PROTOCOL_MAX};
+use caskade_cluster::state::{Change, ProtocolVersion};
+
 use super::Coordinator;
-use crate::cluster::protocol::{self, PROTOCOL_MAX};
-use crate::cluster::state::{Change, ProtocolVersion};
 
 /// For tests of upgrades: the highest version that this process announces, to imitate a newer build.
 const TEST_VARIABLE: &str = "CASKADE_TEST_PROTOCOL_MAX";

@@ -6,12 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use caskade_api::backlog::{Backlog, Job};
+use caskade_base::id::NodeId;
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::state::MemberStatus;
+use caskade_cluster::topology::{Spread, choose_voters, may_vote};
+
 use super::Coordinator;
-use crate::api::backlog::{Backlog, Job};
-use crate::cluster::state::MemberStatus;
-use crate::id::NodeId;
-use crate::mutation::{Mutation, planted};
-use crate::topology::{Spread, choose_voters, may_vote};
 
 /// Time for which a voter must be down before it is replaced.
 const VOTER_DOWN_MAX: Duration = Duration::from_secs(300);
@@ -75,11 +76,12 @@ impl Coordinator {
 
 #[cfg(test)]
 mod tests {
+    use caskade_base::id::ClusterId;
+    use caskade_cluster::state::operations::AdminOperation;
+    use caskade_cluster::state::samples::announcement;
+    use caskade_cluster::state::{Announcement, Change, ClusterState, Verdict};
+
     use super::*;
-    use crate::cluster::operations::AdminOperation;
-    use crate::cluster::samples::announcement;
-    use crate::cluster::state::{Announcement, Change, ClusterState, Verdict};
-    use crate::id::ClusterId;
 
     fn announced(number: u8, weight: u32) -> Announcement {
         Announcement { weight, ..announcement(number, 1) }

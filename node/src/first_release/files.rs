@@ -11,13 +11,13 @@
 
 use std::collections::BTreeMap;
 
+use caskade_base::id::NodeId;
+use caskade_cluster::state::Change;
 use openraft::vote::leader_id_adv::CommittedLeaderId;
 use openraft::{EmptyNode, Membership};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Proposal, State, decode, encode};
-use crate::cluster::state::Change;
-use crate::id::NodeId;
 
 const OLD_LOG_MAGIC: &[u8] = b"CASKTLOG";
 const OLD_SNAPSHOT_MAGIC: &[u8] = b"CASKSNAP";

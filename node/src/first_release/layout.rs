@@ -6,17 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caskade_base::documents::Documents;
+use caskade_base::id::{ClusterId, Epoch, Incarnation, NodeId, Partition, Term};
+use caskade_cluster::state as present;
+use caskade_cluster::state::operations::{Basis, Placement, Promotion, Removed};
+use caskade_cluster::state::ring::Ring;
+use caskade_cluster::state::{
+    ClusterState, MemberStatus, Plan, PrimaryRef, ProtocolVersion, Replica, ReplicaRef, StoreCondition,
+    TakenOver,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use crate::cluster::operations::{Basis, Placement, Promotion, Removed};
-use crate::cluster::ring::Ring;
-use crate::cluster::state::{
-    self as present, ClusterState, MemberStatus, Plan, PrimaryRef, ProtocolVersion, Replica, ReplicaRef,
-    StoreCondition, TakenOver,
-};
-use crate::documents::Documents;
-use crate::id::{ClusterId, Epoch, Incarnation, NodeId, Partition, Term};
 
 /// Bytes that one decoded value may take, as in that release.
 const DECODED_BYTES: usize = 64 << 20;

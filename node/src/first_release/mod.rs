@@ -21,12 +21,12 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use caskade_cluster::state::{Change, ClusterState};
 use caskade_engine::testing::{FileSystem, OpenMode};
 use openraft::StoredMembership;
 
 use self::files::{Entry, Log, Payload, Snapshot};
 use self::layout::{Proposal, State};
-use crate::cluster::state::{Change, ClusterState};
 
 const LOCK: &str = "LOCK";
 const LOG: &str = "log";

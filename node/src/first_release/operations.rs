@@ -2,15 +2,15 @@
 
 use std::ops::RangeInclusive;
 
+use caskade_base::id::{Epoch, Incarnation, NodeId, Partition};
+use caskade_cluster::state::ReplicaRole::{Away, InSync, Syncing};
+use caskade_cluster::state::operations::{Basis, Placement, Removed};
+use caskade_cluster::state::ring::{Ring, RingMember, ideal_moves};
+use caskade_cluster::state::{Plan, Replica};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::layout::{Before, Member, Operation, PartitionState, State};
 use super::rules::{assigned, is_up, require};
-use crate::cluster::operations::{Basis, Placement, Removed};
-use crate::cluster::ring::{Ring, RingMember, ideal_moves};
-use crate::cluster::state::ReplicaRole::{Away, InSync, Syncing};
-use crate::cluster::state::{Plan, Replica};
-use crate::id::{Epoch, Incarnation, NodeId, Partition};
 
 /// Number of removed nodes that the state remembers.
 const REMOVED_KEPT: usize = 256;

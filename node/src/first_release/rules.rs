@@ -1,22 +1,23 @@
 //! The effects that release 13ac6ed gave to the changes of members and replicas.
 //!
 //! The nodes of that release acted on the resulting states: they copied, served and dropped partitions. So
-//! its entries must lead to exactly those states, whatever [`crate::cluster`] makes of such changes. Only the
+//! its entries must lead to exactly those states, whatever [`caskade_cluster::state`] makes of such changes. Only the
 //! computation of the ring is shared with it. Pure. A function that returns `None` found its change void, and
 //! changed nothing.
 
 use std::collections::BTreeMap;
 
+use caskade_base::id::{Epoch, Incarnation, NodeId, Partition, Term};
+use caskade_cluster::state::ReplicaRole::{self, Away, InSync, Syncing};
+use caskade_cluster::state::operations::Promotion;
+use caskade_cluster::state::ring::Ring;
+use caskade_cluster::state::{
+    MemberStatus, OlderGeneration, PrimaryRef, Replica, ReplicaRef, StandIn, StoreCondition, TakenOver,
+};
+
 use super::layout::{
     Announcement, Change, Compared, Member, PartitionState, Proposal, Speech, State, Takeover,
 };
-use crate::cluster::operations::Promotion;
-use crate::cluster::ring::Ring;
-use crate::cluster::state::ReplicaRole::{self, Away, InSync, Syncing};
-use crate::cluster::state::{
-    MemberStatus, OlderGeneration, PrimaryRef, Replica, ReplicaRef, StandIn, StoreCondition, TakenOver,
-};
-use crate::id::{Epoch, Incarnation, NodeId, Partition, Term};
 
 const PARTITIONS: Partition = 1024;
 const LAST_TERM: Term = (1 << 24) - 1;

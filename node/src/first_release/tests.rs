@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
+use caskade_cluster::topology::{RaftTransport, Topology, TopologyConfig};
 use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall, RealFileSystem};
 use futures::future::BoxFuture;
 
 use super::files::{LogId, Record};
 use super::*;
-use crate::id::NodeId;
-use crate::topology::{RaftTransport, Topology, TopologyConfig};
 
 const DIR: &str = "/topology";
 

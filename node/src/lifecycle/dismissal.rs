@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ClusterState;
 use tokio::sync::watch;
 
 use super::{Lifecycle, Refusal};
-use crate::cluster::state::ClusterState;
-use crate::id::NodeId;
 
 /// Time that the connections get to end. The front ends close them earlier.
 const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use caskade_base::id::{ClusterId, Incarnation, NodeId};
+use caskade_cluster::net::Peers;
+use caskade_cluster::state::Announcement;
+use caskade_cluster::topology::Agreement;
+use caskade_frontend::node::ClientPlace;
 use parking_lot::Mutex;
 
 use super::addresses::{Known, client_place, observed_addrs};
-use crate::cluster::state::Announcement;
 use crate::context::Context;
 use crate::control::ControlAnswer;
-use crate::frontend::node::ClientPlace;
-use crate::id::{ClusterId, Incarnation, NodeId};
-use crate::net::Peers;
-use crate::topology::Agreement;
 
 /// Maximum of nodes whose uncommitted addresses are kept.
 const HEARD_ADDRS_MAX: usize = 1024;

@@ -14,12 +14,11 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use caskade_cluster::net::Network;
+use caskade_cluster::state::Announcement;
+use caskade_config::{HostName, ReachedAt, Settings};
+use caskade_frontend::node::ClientPlace;
 use tokio::net::TcpListener;
-
-use crate::cluster::state::Announcement;
-use crate::config::{HostName, ReachedAt, Settings};
-use crate::frontend::node::ClientPlace;
-use crate::net::Network;
 
 /// Time without a further address after which the list of a listener on all addresses is complete.
 const INTERFACES_PAUSE: Duration = Duration::from_millis(100);
@@ -162,9 +161,10 @@ fn seen_at(announcement: &Announcement, known: Known) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
+    use caskade_base::id::NodeId;
+    use caskade_cluster::state::StoreCondition;
+
     use super::*;
-    use crate::cluster::state::StoreCondition;
-    use crate::id::NodeId;
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()

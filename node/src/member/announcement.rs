@@ -1,10 +1,11 @@
 //! The announcement that a node makes of each of its starts.
 
-use crate::cluster::names::build_with_name;
-use crate::cluster::state::{Announcement, StoreCondition};
-use crate::config::Settings;
+use caskade_base::id::{Incarnation, NodeId};
+use caskade_cluster::state::names::build_with_name;
+use caskade_cluster::state::{Announcement, StoreCondition};
+use caskade_config::Settings;
+
 use crate::coordinator::supported_versions;
-use crate::id::{Incarnation, NodeId};
 
 /// Version of this build.
 pub const BUILD: &str = env!("CARGO_PKG_VERSION");

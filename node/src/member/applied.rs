@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use caskade_base::id::Epoch;
+use caskade_cluster::state::ClusterState;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-
-use crate::cluster::state::ClusterState;
-use crate::id::Epoch;
 
 /// Puts the shared state into effect in a front end.
 pub(super) type Follower = Box<dyn Fn() + Send + Sync>;

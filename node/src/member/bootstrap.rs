@@ -9,14 +9,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::host::Host;
+use caskade_base::id::NodeId;
+use caskade_base::supervise::Supervisor;
+use caskade_cluster::net::{DialError, Network, Refused};
+
 use super::Member;
 use super::join::{founded_by_mistake, is_second_cluster};
 use crate::control::{ControlAnswer, ControlRequest, Envelope, ask};
-use crate::host::Host;
-use crate::id::NodeId;
 use crate::lifecycle::Refusal;
-use crate::net::{DialError, Network, Refused};
-use crate::supervise::Supervisor;
 
 /// Pause before an address is dialed again: the first pause, which doubles up to the longest without an
 /// answer.

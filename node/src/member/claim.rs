@@ -10,6 +10,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_cluster::net::Network;
+use caskade_config::Settings;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
@@ -17,11 +20,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout_at};
 
 use super::Member;
 use super::join::{address_of, founded_by_mistake, introduction_of, is_second_cluster, shares_address};
-use crate::config::Settings;
 use crate::control::{ControlRequest, Envelope, ask};
-use crate::id::{ClusterId, NodeId};
 use crate::lifecycle::Refusal;
-use crate::net::Network;
 
 /// Pause between two dials of an address at which no process listens.
 const ROUND: Duration = Duration::from_millis(200);

@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
+use caskade_api::Status;
+use caskade_cluster::net::socket_addrs;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-
-use crate::api::Status;
-use crate::net::socket_addrs;
 
 /// Time limit for the answer of a port.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,7 +85,7 @@ fn clients_of(answer: &[u8]) -> Option<&'static str> {
 fn peer_addr(answer: &[u8]) -> Option<String> {
     let status: Status = serde_json::from_slice(answer.strip_prefix(b"$")?).ok()?;
     let itself = status.members.iter().find(|member| member.id == status.node_id)?;
-    let multiaddr = itself.peer_addrs.first().filter(|addr| crate::net::is_address(addr))?;
+    let multiaddr = itself.peer_addrs.first().filter(|addr| caskade_cluster::net::is_address(addr))?;
     match multiaddr.split('/').collect::<Vec<_>>()[..] {
         ["", "ip6", host, "tcp", port] => Some(format!("[{host}]:{port}")),
         ["", "ip4" | "dns", host, "tcp", port] => Some(format!("{host}:{port}")),

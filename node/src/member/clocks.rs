@@ -1,10 +1,11 @@
 //! Cluster time as a member receives it with its lease, and wall clocks that differ from it. The rule is in
-//! `docs/cluster-time.md`, the decisions are in [`crate::cluster::time`].
+//! `docs/cluster-time.md`, the decisions are in [`caskade_cluster::state::time`].
+
+use caskade_api::Event;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::time::is_wrong;
 
 use super::Member;
-use crate::api::Event;
-use crate::cluster::time::is_wrong;
-use crate::id::NodeId;
 
 /// Duration of an answer, in milliseconds, above which it is no good first sample of cluster time.
 const SLOW_MS: u64 = 250;

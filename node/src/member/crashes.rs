@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use crate::api::pressure::RECENT_CRASH_S;
+use caskade_api::pressure::RECENT_CRASH_S;
 
 const FILE: &str = "crashes";
 const RUNNING: &str = "running";

@@ -9,7 +9,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::api::Event;
+use caskade_api::Event;
 
 /// Size at which a file of events is full, in bytes. There are two.
 const EVENT_FILE_BYTES_MAX: u64 = 2 << 20;

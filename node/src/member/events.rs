@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 
+use caskade_api::Event;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::api::Event;
 
 /// Maximum of events kept in memory.
 const EVENTS_MAX: usize = 5000;

@@ -9,11 +9,11 @@
 
 use std::collections::BTreeSet;
 
+use caskade_base::id::NodeId;
+use caskade_frontend::starting::Wait;
 use parking_lot::Mutex;
 
 use crate::control::ControlAnswer;
-use crate::frontend::starting::Wait;
-use crate::id::NodeId;
 
 /// Consecutive rounds without an obstacle before a node founds a cluster.
 const FOUNDING_ROUNDS: u32 = 3;

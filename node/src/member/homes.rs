@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use caskade_api::KeptTogether;
+use caskade_base::id::{NodeId, Partition};
+use caskade_cluster::state::report::HomeSize;
+use caskade_cluster::state::{Change, ClusterState};
 use caskade_engine::spaces::{Database, Space, home_of};
 
 use super::Member;
-use crate::api::KeptTogether;
-use crate::cluster::report::HomeSize;
-use crate::cluster::state::{Change, ClusterState};
-use crate::id::{NodeId, Partition};
 
 impl Member {
     /// Returns number and stored database of each database that is kept together.

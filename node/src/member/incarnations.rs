@@ -2,10 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use caskade_base::id::Incarnation;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::id::Incarnation;
 
 /// Starts a new incarnation: increments the number, durably, before it returns.
 pub type NextIncarnation = Box<dyn FnMut() -> anyhow::Result<Incarnation> + Send>;

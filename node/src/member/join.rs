@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caskade_api::advice::peer_address_among;
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_cluster::net::{DialError, Network, Peers};
+use caskade_cluster::state::ClusterState;
+use caskade_config::Settings;
+use caskade_frontend::starting::{Start, Wait};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
 use super::client_port;
 use super::founding::{Founding, Peer};
-use crate::cluster::state::ClusterState;
-use crate::config::Settings;
 use crate::control::{ControlAnswer, ControlRequest, Envelope, ask};
-use crate::frontend::starting::{Start, Wait};
-use crate::id::{ClusterId, NodeId};
-use crate::net::{DialError, Network, Peers};
 
 /// Time limit for a bootstrap peer to introduce itself.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::host::blocking;
+use caskade_base::id::NodeId;
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::state::ClusterState;
+
 use super::{Member, MemberBug};
-use crate::cluster::state::ClusterState;
 use crate::control::{ControlAnswer, ControlRequest};
-use crate::host::blocking;
-use crate::id::NodeId;
 use crate::lifecycle::Refusal;
-use crate::mutation::{Mutation, planted};
 
 /// Shortest pause between two renewals: the leases of a coordinator that is no longer confirmed get short.
 const RENEW_PAUSE_MIN: Duration = Duration::from_millis(10);

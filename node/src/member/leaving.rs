@@ -10,11 +10,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use caskade_base::id::{Epoch, NodeId, Partition};
+use caskade_cluster::state::{Change, ClusterState, Replica, ReplicaRole};
+use caskade_cluster::topology::voters_wanted;
+
 use super::Member;
-use crate::cluster::state::{Change, ClusterState, Replica, ReplicaRole};
 use crate::control::{ControlAnswer, ControlRequest};
-use crate::id::{Epoch, NodeId, Partition};
-use crate::topology::voters_wanted;
 
 /// Time limit for handing over the partitions.
 pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::file::LoadFile;
-use crate::api::LoadHistory;
-use crate::api::sorting::IndexSort;
-use crate::frontend::stats::Snapshot;
+use caskade_api::LoadHistory;
+use caskade_api::sorting::IndexSort;
+use caskade_frontend::stats::Snapshot;
 
 /// Maximum of samples by the second: ten minutes.
 const SECONDS_MAX: usize = 600;

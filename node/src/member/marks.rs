@@ -1,5 +1,5 @@
 //! The mark of this node's directory, and the last marks that the other members reported: the evidence that a
-//! directory went back ([`crate::cluster::starts`]).
+//! directory went back ([`caskade_cluster::state::starts`]).
 //!
 //! ```text
 //! store/marks.kept | "CASKMRK1" 8 | crc u32 of the rest, little-endian | bincode of `Kept` |
@@ -12,17 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use caskade_base::host::blocking;
+use caskade_base::id::NodeId;
+use caskade_cluster::net::wire;
+use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::starts::Mark;
+use caskade_data::{Confirmed, Plane};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::cluster::starts::Mark;
-use crate::cluster::state::ClusterState;
-use crate::data::{Confirmed, Plane};
-use crate::host::blocking;
-use crate::id::NodeId;
-use crate::net::wire;
 
 /// Name of the store's metadata entry.
 const NAME: &str = "marks";

@@ -72,23 +72,24 @@ use self::marks::Marks;
 use self::original::Relocation;
 pub(crate) use self::overdue_disk::overdue_text;
 pub(crate) use self::reports::Heard;
+use caskade_api::{LoadHistory, NodeRow};
+use caskade_base::host::Host;
+use caskade_base::id::{ClusterId, Incarnation, NodeId};
+use caskade_cluster::net::Peers;
+use caskade_cluster::state::{Announcement, StoreCondition};
+use caskade_cluster::topology::Agreement;
+use caskade_config::Settings;
+use caskade_data::Plane;
+use caskade_frontend::stats::{Snapshot, Stats};
+
 use self::reports::Reports;
 use self::start::Checks;
 use self::unsynced::UnsyncedNote;
-use crate::api::{LoadHistory, NodeRow};
-use crate::cluster::state::{Announcement, StoreCondition};
-use crate::config::Settings;
 use crate::context::Context;
 use crate::control::Control;
 use crate::coordinator::Coordinator;
-use crate::data::Plane;
-use crate::frontend::stats::{Snapshot, Stats};
-use crate::host::Host;
-use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::lifecycle::Lifecycle;
-use crate::net::Peers;
 use crate::takeover::Takeovers;
-use crate::topology::Agreement;
 
 /// Dependencies of the member's role.
 pub(crate) struct Parts {
@@ -231,7 +232,7 @@ impl Member {
     pub(crate) fn note_load(&self, now: &Snapshot) {
         let now_ms = self.host.monotonic_ms();
         let disk_free_bytes = self.plane.disks().own().space.free_bytes;
-        self.load.lock().note(now_ms, now, crate::machine::memory().own, disk_free_bytes);
+        self.load.lock().note(now_ms, now, caskade_base::machine::memory().own, disk_free_bytes);
     }
 
     /// Takes the samples of the load that former processes wrote.

@@ -11,6 +11,13 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use caskade_api::STORE_FOLDER;
+use caskade_base::id::{Incarnation, NodeId};
+use caskade_base::identity::{ClusterSecret, Identity};
+use caskade_cluster::net::{NetError, Network};
+use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::starts::Mark;
+use caskade_config::Settings;
 use caskade_engine::replicated::{Store, metadata_file_name};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
@@ -18,15 +25,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::bugs::MemberBug;
 use super::marks::Marks;
-use crate::api::STORE_FOLDER;
-use crate::cluster::starts::Mark;
-use crate::cluster::state::ClusterState;
-use crate::config::Settings;
 use crate::control::{ControlAnswer, ControlRequest, Envelope, Moved, ask};
-use crate::id::{Incarnation, NodeId};
-use crate::identity::{ClusterSecret, Identity};
 use crate::lifecycle::Refusal;
-use crate::net::{NetError, Network};
 
 /// Time limit for one address. Those from which a cluster has moved may drop all packets.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

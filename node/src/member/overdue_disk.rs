@@ -10,16 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use caskade_api::{DISK_OVERDUE, DISK_SLOW};
+use caskade_api::{DISK_OVERDUE, DISK_SLOW, Event};
+use caskade_base::id::NodeId;
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::events::Severity;
+use caskade_data::Waited;
 use futures::future::join_all;
 
 use super::Member;
-use crate::api::Event;
-use crate::cluster::events::Severity;
-use crate::cluster::state::ClusterState;
-use crate::data::Waited;
-use crate::id::NodeId;
-use crate::mutation::{Mutation, planted};
 
 /// Interval of the samples.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(250);

@@ -9,10 +9,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use caskade_api::STORE_FOLDER;
+use caskade_base::durable::rename;
+use caskade_base::identity::replace_file;
 
 use super::Member;
-use crate::durable::rename;
-use crate::identity::replace_file;
 
 /// Name of the marker: the node of this directory was removed from its cluster.
 const MARKER: &str = "removed";

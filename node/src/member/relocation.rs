@@ -7,15 +7,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use caskade_api::Event;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::starts::Mark;
 use futures::future::join_all;
 
 use super::Member;
 use super::bugs::MemberBug;
 use super::original::{Relocation, has_moved, presented_mark, unproven_move};
-use crate::api::Event;
-use crate::cluster::starts::Mark;
 use crate::control::{ControlAnswer, ControlRequest, Moved};
-use crate::id::NodeId;
 
 /// Time in which a bootstrap peer may answer, before the list counts as naming no member; in milliseconds.
 const LISTED_WAIT_MS: u64 = 2_000;

@@ -7,21 +7,21 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_api::NodeRow;
+use caskade_api::pacer::load_of;
+use caskade_base::disk::DiskState;
+use caskade_base::id::NodeId;
+use caskade_cluster::net::{Refused, wire};
+use caskade_cluster::state::Announcement;
+use caskade_cluster::state::report::{HomeSize, NodeReport, REPORT_BYTES_MAX};
+use caskade_cluster::state::starts::Mark;
 use caskade_engine::spaces::Database;
+use caskade_frontend::stats::Snapshot;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Member;
 use super::original::has_moved;
-use crate::api::NodeRow;
-use crate::api::pacer::load_of;
-use crate::cluster::report::{HomeSize, NodeReport, REPORT_BYTES_MAX};
-use crate::cluster::starts::Mark;
-use crate::cluster::state::Announcement;
-use crate::disk::DiskState;
-use crate::frontend::stats::Snapshot;
-use crate::id::NodeId;
-use crate::net::{Refused, wire};
 
 /// Time between two reports in a small cluster.
 const INTERVAL_MS: u64 = 1000;
@@ -293,9 +293,10 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
+    use caskade_base::id::ClusterId;
+    use caskade_cluster::state::samples;
+
     use super::*;
-    use crate::cluster::samples;
-    use crate::id::ClusterId;
 
     fn node(number: u64) -> NodeId {
         let mut bytes = [0; 32];

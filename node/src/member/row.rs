@@ -1,11 +1,11 @@
 //! This node's own row of `CASK.NODES`, which its reports carry.
 
+use caskade_api::NodeRow;
+use caskade_api::pressure::Pressure;
 use caskade_engine::slots::all_partitions;
+use caskade_frontend::stats::Snapshot;
 
 use super::{BUILD, Member};
-use crate::api::NodeRow;
-use crate::api::pressure::Pressure;
-use crate::frontend::stats::Snapshot;
 
 impl Member {
     /// Returns this node's own figures, with rates since `(then_ms, then)`.
@@ -27,7 +27,7 @@ impl Member {
             build: BUILD.to_owned(),
             epoch: state.epoch,
             uptime_s: (now_ms.saturating_sub(self.started_ms)) / 1000,
-            memory_bytes: crate::machine::memory().own,
+            memory_bytes: caskade_base::machine::memory().own,
             connections: now.connections,
             records_total: engine.records_total,
             // Without records that it has handed on and will drop.

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use caskade_base::id::{Epoch, NodeId};
+use caskade_cluster::state::ClusterState;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
 use super::Member;
 use super::applied::Follower;
-use crate::cluster::state::ClusterState;
 use crate::control::{ControlAnswer, ControlRequest};
-use crate::id::{Epoch, NodeId};
 
 /// Time limit for a voter to name the newest change.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(1);

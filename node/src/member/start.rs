@@ -11,19 +11,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use caskade_api::Event;
+use caskade_base::host::blocking;
+use caskade_base::id::{Epoch, Incarnation, NodeId};
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::net::wire;
+use caskade_cluster::state::branch::Branch;
+use caskade_cluster::state::started::{LostBranch, Started};
+use caskade_cluster::state::{Change, ClusterState};
 use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::Member;
-use crate::api::Event;
-use crate::cluster::branch::Branch;
-use crate::cluster::started::{LostBranch, Started};
-use crate::cluster::state::{Change, ClusterState};
 use crate::control::{BRANCH_BYTES_MAX, BRANCH_NOTE, ControlAnswer, ControlRequest};
-use crate::host::blocking;
-use crate::id::{Epoch, Incarnation, NodeId};
-use crate::mutation::{Mutation, planted};
-use crate::net::wire;
 
 /// Time limit for a member to report this node's last mark. Without its answer, it compares the mark itself.
 const MARK_TIMEOUT: Duration = Duration::from_millis(250);

@@ -1,14 +1,14 @@
 //! The task that follows the committed states. It is the only caller of
-//! [`Plane::follow`](crate::data::Plane::follow), so that roles never return to those of an older state.
+//! [`Plane::follow`](caskade_data::Plane::follow), so that roles never return to those of an older state.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::id::{Epoch, Incarnation, NodeId};
+use caskade_cluster::state::{ClusterState, events};
+use caskade_config::logging;
+
 use super::Member;
-use crate::cluster::events;
-use crate::cluster::state::ClusterState;
-use crate::id::{Epoch, Incarnation, NodeId};
-use crate::logging;
 
 /// Pause before the node retries a state for whose adoption it had no room.
 const ADOPTION_PAUSE: Duration = Duration::from_millis(500);
@@ -114,7 +114,7 @@ impl Member {
         let Some(taken) = new.taken_over.filter(|taken| old.taken_over.as_ref() != Some(taken)) else {
             return;
         };
-        self.events.add(crate::api::Event {
+        self.events.add(caskade_api::Event {
             time_ms: self.host.wall_ms(),
             epoch: new.epoch,
             severity: "warning".to_owned(),
@@ -142,7 +142,7 @@ impl Member {
             }
             None => ("warning", "no coordinator is known; an election is running".to_owned()),
         };
-        self.events.add(crate::api::Event {
+        self.events.add(caskade_api::Event {
             time_ms: self.host.wall_ms(),
             epoch,
             severity: severity.to_owned(),

@@ -1,22 +1,19 @@
 //! Ownership of the store, and the check whether it may be used (rule R4): an emptied or foreign store is
 //! rejected before it can decide anything. A partly damaged store is used, and its node announces the damage:
-//! see [`crate::data`].
+//! see [`caskade_data`].
 //!
 //! `store/owner` names the node and the cluster to which the store belongs. The node writes it before it
 //! learns anything of its cluster: a member without the file has lost its store. A store with records but
 //! without the file, or with another name in it, was put there by an operator. A store without records
 //! belongs to no node.
 
-use std::fmt;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, fs, io};
 
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_base::identity::{IdentityError, replace_file};
+use caskade_data::DamageFound;
 use caskade_engine::{Options, replicated};
-
-use crate::data::DamageFound;
-use crate::id::{ClusterId, NodeId};
-use crate::identity::{IdentityError, replace_file};
 
 const OWNER_FILE: &str = "owner";
 const DATA_SUFFIX: &str = ".data";
@@ -106,7 +103,7 @@ pub(crate) fn open(
     let (engine, recovery) = replicated::Store::open(options)?;
     // Only the committed state shows which replaced records a recovery may need (rule R31).
     engine.await_kept_states();
-    if let Ok(machine) = crate::api::machine::read(Path::new("/proc/self"), data_dir) {
+    if let Ok(machine) = caskade_api::machine::read(Path::new("/proc/self"), data_dir) {
         // The other half is for the keydir, the connections and other programs.
         engine.set_cacheable_bytes(machine.memory_bytes / 2);
     }

@@ -16,11 +16,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use caskade_base::host::blocking;
 use caskade_engine::SyncPolicy;
 use caskade_engine::replicated::Store;
 
 use super::bugs::MemberBug;
-use crate::host::blocking;
 
 /// Name of the store's metadata entry.
 const NAME: &str = "unsynced";

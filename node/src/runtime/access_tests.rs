@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use caskade_config::{ClientCertificates, ServerArgs, Settings};
+use caskade_frontend::security::Security;
 use clap::{Args as _, Command, FromArgMatches as _};
-
-use crate::config::{self, ClientCertificates, ServerArgs, Settings};
-use crate::frontend::security::Security;
 
 type Effect = fn(&Settings) -> bool;
 
@@ -54,7 +53,7 @@ fn load(flags: &str, file: &tempfile::NamedTempFile) -> Result<Settings, String>
     let line = format!("caskd {flags}");
     let words = line.split(' ').map(|word| word.replace("FILE", file.path().to_str().unwrap()));
     let matches = ServerArgs::augment_args(Command::default()).try_get_matches_from(words).unwrap();
-    let loaded = config::load(&ServerArgs::from_arg_matches(&matches).unwrap(), std::iter::empty());
+    let loaded = caskade_config::load(&ServerArgs::from_arg_matches(&matches).unwrap(), std::iter::empty());
     loaded.map(|loaded| loaded.settings).map_err(|problems| format!("{problems:?}"))
 }
 

@@ -2,12 +2,12 @@
 
 use caskade_api::doctor::{self, Finding, Severity};
 use caskade_api::machine;
+use caskade_api::sorting::IndexSort;
+use caskade_base::disk::Marks;
+use caskade_base::machine::OpenFiles;
+use caskade_config::{Settings, Source};
 
 use super::preflight;
-use crate::api::sorting::IndexSort;
-use crate::config::{Settings, Source};
-use crate::disk::Marks;
-use crate::machine::OpenFiles;
 
 /// Returns the findings, the most urgent first. `warnings` are those of the settings.
 pub(crate) fn examine(settings: &Settings, warnings: Vec<String>) -> Vec<Finding> {
@@ -57,9 +57,10 @@ fn examine_machine(settings: &Settings) -> std::io::Result<Vec<Finding>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::net::{SocketAddr, TcpListener};
     use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
 
     #[test]
     fn password_in_a_file_that_every_user_can_read_causes_a_warning() {
@@ -68,9 +69,9 @@ mod tests {
         for (text, mode, count) in [(password, 0o644, 1), (password, 0o640, 0), ("weight = 50", 0o644, 0)] {
             std::fs::write(&file, text).unwrap();
             std::fs::set_permissions(&file, PermissionsExt::from_mode(mode)).unwrap();
-            let mut args = crate::config::ServerArgs::default();
+            let mut args = caskade_config::ServerArgs::default();
             args.config = Some(file.path().to_owned());
-            let settings = crate::config::load(&args, std::iter::empty()).unwrap().settings;
+            let settings = caskade_config::load(&args, std::iter::empty()).unwrap().settings;
             assert_eq!(readable_secrets(&settings).count(), count, "{text}, mode {mode:o}");
         }
     }

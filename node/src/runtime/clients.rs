@@ -7,31 +7,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_api::{Event, NodeRow, Nodes, PeerStats, Status};
+use caskade_base::documents::{Document, DocumentName};
+use caskade_base::id::{Epoch, Partition};
+#[cfg(all(feature = "mutations", debug_assertions))]
+use caskade_base::supervise::Part;
+use caskade_cluster::state::{ClusterState, Member, view};
+use caskade_config::{Redirect, Settings, logging};
+use caskade_data::Plane;
 use caskade_engine::slots::{PARTITIONS, SLOTS, partition_of};
+use caskade_frontend::clients::departure::Probe;
+use caskade_frontend::context::FrontEndContext;
+use caskade_frontend::node::masters::Roster;
+use caskade_frontend::node::{AdminRequest, ClientPlace, ClusterSlots, NodeStats, SlotNode, SlotRange};
+use caskade_frontend::security::{Held, Security};
+use caskade_frontend::threads::ClientThreads;
+use caskade_frontend::{http, memcached, resp};
+use caskade_kv::Failure;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
 use super::Node;
-use crate::api::{Event, NodeRow, Nodes, PeerStats, Status};
-use crate::cluster::state::{ClusterState, Member};
-use crate::cluster::view;
-use crate::config::{self, Redirect, Settings};
-use crate::data::Plane;
-use crate::documents::{Document, DocumentName};
-use crate::frontend::clients::departure::Probe;
-use crate::frontend::context::FrontEndContext;
-use crate::frontend::node::masters::Roster;
-use crate::frontend::node::{AdminRequest, ClientPlace, ClusterSlots, NodeStats, SlotNode, SlotRange};
-use crate::frontend::security::{Held, Security};
-use crate::frontend::threads::ClientThreads;
-use crate::frontend::{self, http, memcached, resp};
-use crate::id::{Epoch, Partition};
-use crate::kv::Failure;
-use crate::logging;
-#[cfg(all(feature = "mutations", debug_assertions))]
-use crate::supervise::Part;
 
 /// Slots of one partition.
 const SLOTS_PER_PARTITION: u16 = SLOTS / PARTITIONS;
@@ -149,7 +147,7 @@ impl Served {
     }
 }
 
-impl frontend::node::Node for Served {
+impl caskade_frontend::node::Node for Served {
     fn plane(&self) -> &Arc<Plane> {
         &self.0.plane
     }
@@ -332,7 +330,7 @@ impl frontend::node::Node for Served {
     }
 
     fn settings(&self) -> Vec<(String, String)> {
-        config::pairs(&super::founded::in_force(&self.0.live.in_effect(), &self.0.plane.state()))
+        caskade_config::pairs(&super::founded::in_force(&self.0.live.in_effect(), &self.0.plane.state()))
     }
 
     fn apply_settings(&self, settings: &Settings) {
@@ -356,7 +354,10 @@ impl frontend::node::Node for Served {
 }
 
 /// Returns the ranges of slots and their nodes; adjacent slots with the same replicas form one range.
-fn slot_ranges(state: &ClusterState, place: impl Fn(crate::id::NodeId) -> Option<usize>) -> Vec<SlotRange> {
+fn slot_ranges(
+    state: &ClusterState,
+    place: impl Fn(caskade_base::id::NodeId) -> Option<usize>,
+) -> Vec<SlotRange> {
     let mut ranges: Vec<SlotRange> = Vec::new();
     for (partition, copies) in state.partitions() {
         let range = SlotRange {

@@ -1,10 +1,11 @@
 //! The settings that apply only when a cluster is founded. Afterwards its committed state has their values.
 
+use caskade_base::databases::Numbering;
+use caskade_base::documents::DocumentName;
+use caskade_cluster::state::ClusterState;
+use caskade_config::Settings;
+
 use super::Node;
-use crate::cluster::state::ClusterState;
-use crate::config::{self, Settings};
-use crate::databases::Numbering;
-use crate::documents::DocumentName;
 
 /// Returns the settings with the values that are in force.
 pub(super) fn in_force(settings: &Settings, state: &ClusterState) -> Settings {
@@ -26,8 +27,8 @@ pub(crate) fn warn_of_ignored(node: &Node) {
     let mut settings = Settings::clone(&node.settings);
     settings.together.sort_unstable();
     settings.together.dedup();
-    let kept = config::pairs(&in_force(&settings, &node.plane.state()));
-    for ((key, given), (_, kept)) in config::pairs(&settings).into_iter().zip(kept) {
+    let kept = caskade_config::pairs(&in_force(&settings, &node.plane.state()));
+    for ((key, given), (_, kept)) in caskade_config::pairs(&settings).into_iter().zip(kept) {
         if given == kept || !settings.is_explicit(&key) {
             continue;
         }

@@ -1,20 +1,19 @@
 //! Translation of the settings for each part of the node.
 
 use caskade_api::STORE_FOLDER;
+use caskade_base::databases::Numbering;
+use caskade_base::documents::DocumentName;
+use caskade_base::exchange;
+use caskade_base::identity::{ClusterSecret, Identity};
+use caskade_base::supervise::Supervisor;
+use caskade_cluster::net::NetworkConfig;
+use caskade_cluster::state::{Change, ClusterState, ProtocolVersion};
+use caskade_config::{Settings, Source};
+use caskade_data::DataLimits;
 use caskade_engine::Options;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::options::{AroundReports, Budget, OnFailure};
 use caskade_engine::spaces::home_of;
-
-use crate::cluster::state::{Change, ClusterState, ProtocolVersion};
-use crate::config::{Settings, Source};
-use crate::data::DataLimits;
-use crate::databases::Numbering;
-use crate::documents::DocumentName;
-use crate::exchange;
-use crate::identity::{ClusterSecret, Identity};
-use crate::net::NetworkConfig;
-use crate::supervise::Supervisor;
 
 /// Pending writes of one partition at which background work waits.
 const PENDING_MAX: usize = 8192;

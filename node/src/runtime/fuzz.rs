@@ -1,13 +1,14 @@
 //! Body of the fuzz target `messages` for the control class and gossip: see [`crate::fuzz`].
 
-use crate::cluster::report::NodeReport;
-use crate::cluster::state::{Announcement, Change, ClusterState, PrimaryRef, StoreCondition};
-use crate::cluster::time::TimeReport;
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_cluster::net::wire;
+use caskade_cluster::state::report::NodeReport;
+use caskade_cluster::state::time::TimeReport;
+use caskade_cluster::state::{Announcement, Change, ClusterState, PrimaryRef, StoreCondition};
+
 use crate::control::{ControlAnswer, ControlRequest, Envelope, envelope};
 use crate::fuzz::same_again;
-use crate::id::{ClusterId, NodeId};
 use crate::member::BUILD;
-use crate::net::wire;
 
 /// Number of kinds of messages.
 pub(crate) const KINDS: u8 = 3;
@@ -43,8 +44,8 @@ pub(crate) fn seeds() -> Vec<(u8, Vec<u8>)> {
         cluster_id: ClusterId::from_bytes([2; 16]),
         announcement: announcement.clone(),
         ring_hash: 9,
-        row: crate::api::NodeRow::default(),
-        tasks: vec![crate::api::Task::default()],
+        row: caskade_api::NodeRow::default(),
+        tasks: vec![caskade_api::Task::default()],
     };
     let time = TimeReport {
         time_us: 1 << 50,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
+use caskade_cluster::net::{Class, Refused, Responder, wire};
 
 use super::Node;
 use crate::control::{ControlAnswer, ControlRequest, Descent, Envelope};
-use crate::id::NodeId;
 use crate::member::claim::claiming_cluster;
-use crate::net::{Class, Refused, Responder, wire};
 
 impl Node {
     /// Handles a call of a peer.

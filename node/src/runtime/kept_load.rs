@@ -4,10 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::disk::DiskState;
+use caskade_base::supervise::Part;
+
 use super::Node;
-use crate::disk::DiskState;
 use crate::member::LoadFile;
-use crate::supervise::Part;
 
 /// Interval at which new samples are written; the end of the process takes those since.
 const WRITE_PAUSE: Duration = Duration::from_secs(2);

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use crate::access::Access;
-use crate::durable;
+use caskade_base::durable;
+use caskade_frontend::access::Access;
 
 const FILE: &str = "users.known";
 

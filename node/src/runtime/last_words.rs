@@ -5,10 +5,11 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use caskade_api::Event;
+use caskade_base::identity::replace_file;
+use caskade_base::supervise::PartEnded;
+
 use super::Node;
-use crate::api::Event;
-use crate::identity::replace_file;
-use crate::supervise::PartEnded;
 
 const FILE: &str = "last-words";
 /// Maximum of bytes read from the file.

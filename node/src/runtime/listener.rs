@@ -3,9 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
+use caskade_config::Settings;
 use tokio::net::{TcpListener, TcpSocket};
-
-use crate::config::Settings;
 
 /// Returns the length of the queue of each port. The system lowers it to its own maximum.
 pub(super) fn backlog(settings: &Settings) -> u32 {

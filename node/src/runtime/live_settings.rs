@@ -6,13 +6,13 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use caskade_base::durable;
+use caskade_config::logging::Level;
+use caskade_config::{SETTINGS, Saved, Settings};
 use parking_lot::{Condvar, Mutex};
 
 use super::Node;
 use super::from_settings::{engine_options, limits};
-use crate::config::{self, SETTINGS, Saved, Settings};
-use crate::durable;
-use crate::logging::Level;
 
 /// Time for which a reload waits until its settings are in effect.
 const APPLIED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,7 +98,7 @@ impl Node {
     /// takes the limits of all background work.
     pub(super) fn apply_settings(&self, new: &Settings) {
         let before = self.live.in_effect();
-        if !config::changed(&before, new).is_empty() {
+        if !caskade_config::changed(&before, new).is_empty() {
             change_level(self.live.level.get(), &before, new);
             let engine = self.plane.engine();
             if let Err(problems) = engine.set_merge_options(&engine_options(new, self.host.supervisor())) {

@@ -5,15 +5,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_api::Event;
+use caskade_api::pacer::{Pacer, Sample};
+use caskade_base::disk::DiskState;
+use caskade_base::host::blocking;
+use caskade_base::reserve;
+use caskade_base::supervise::Part;
+use caskade_frontend::stats::Snapshot;
+
 use super::Node;
-use crate::api::Event;
-use crate::api::pacer::{Pacer, Sample};
-use crate::disk::DiskState;
-use crate::frontend::stats::Snapshot;
-use crate::host::blocking;
 use crate::member::EventFile;
-use crate::reserve;
-use crate::supervise::Part;
 
 /// Time for which the copy of a partition that left this node is kept.
 const RELEASE_GRACE_MS: u64 = 5_000;

@@ -6,14 +6,13 @@ use std::ffi::{c_int, c_long};
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::disk::Mark;
+use caskade_base::machine;
+use caskade_base::pool::Pool;
+use caskade_config::{Settings, Source};
+use caskade_data::Plane;
 use mimalloc as _;
 use rustix::process::{Resource, getrlimit};
-
-use crate::config::{Settings, Source};
-use crate::data::Plane;
-use crate::disk::Mark;
-use crate::machine;
-use crate::pool::Pool;
 
 /// Part of the limit that the default size of a data file may have, and the lower bound of that size.
 const FILE_PARTS: u64 = 8;

@@ -38,26 +38,27 @@ use tokio::task::AbortHandle;
 use self::from_settings::limits;
 pub use self::from_settings::together_at_founding;
 pub use self::last_words::note_last_words;
+use caskade_base::documents::Document;
+use caskade_base::host::Host;
+use caskade_base::id::{ClusterId, Incarnation, NodeId};
+use caskade_base::supervise::Part;
+use caskade_cluster::net::Peers;
+use caskade_cluster::state::Change;
+use caskade_cluster::topology::Agreement;
+use caskade_config::Settings;
+use caskade_data::{DamageFound, Plane};
+use caskade_frontend::context::Configured;
+use caskade_frontend::limits::ClientLimits;
+use caskade_frontend::stats::Stats;
+
 use self::live_settings::LiveSettings;
 use crate::admin::Admin;
-use crate::cluster::state::Change;
-use crate::config::Settings;
 use crate::context::Context;
 use crate::control::{self, Batch, Control, NoteSuperseded};
 use crate::coordinator::Coordinator;
-use crate::data::{self, DamageFound, Plane};
-use crate::documents::Document;
-use crate::frontend::context::Configured;
-use crate::frontend::limits::ClientLimits;
-use crate::frontend::stats::Stats;
-use crate::host::Host;
-use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::lifecycle::Lifecycle;
 use crate::member::{self, AddressBook, Member, NextIncarnation};
-use crate::net::Peers;
-use crate::supervise::Part;
 use crate::takeover::Takeovers;
-use crate::topology::Agreement;
 
 /// Time limit for pending writes at a planned stop.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -144,12 +145,12 @@ impl Node {
         let (urgent, urgent_proposed) = mpsc::channel(control::QUEUE_MAX);
         let (patient, patient_proposed) = mpsc::channel(control::QUEUE_MAX);
         let (batches, batched) = mpsc::channel(control::QUEUE_MAX);
-        let plane = Plane::new(data::Parts {
+        let plane = Plane::new(caskade_data::Parts {
             node: parts.id,
             engine: parts.engine,
             damage: parts.damage,
             peers: parts.peers.clone(),
-            proposals: data::Proposals { urgent, patient },
+            proposals: caskade_data::Proposals { urgent, patient },
             limits: limits(&parts.settings),
             host: parts.host.clone(),
         });

@@ -8,13 +8,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::documents::{Document, DocumentName, SharedSettings};
+use caskade_base::id::NodeId;
+use caskade_cluster::state::{Change, ClusterState};
+use caskade_config::Settings;
+use caskade_frontend::access::Access;
+use caskade_frontend::security::{Security, SecurityError};
+
 use super::Node;
-use crate::access::Access;
-use crate::cluster::state::{Change, ClusterState};
-use crate::config::Settings;
-use crate::documents::{Document, DocumentName, SharedSettings};
-use crate::frontend::security::{Security, SecurityError};
-use crate::id::NodeId;
 use crate::member::MemberBug;
 
 /// Interval at which the node compares its default user with the committed one.

@@ -7,16 +7,16 @@
 
 use std::sync::{Arc, OnceLock};
 
+use caskade_config::logging::{Level, Log};
+use caskade_config::{Loaded, ServerArgs, Settings};
+use caskade_frontend::security::Security;
 use parking_lot::Mutex;
 
 use super::Node;
 use super::live_settings::{change_level, changeable};
-use crate::config::{self, Loaded, ServerArgs, Settings};
-use crate::frontend::security::Security;
-use crate::logging::{Level, Log};
 
 /// Some of the settings that a running node adopts;
-/// [`Setting::is_changeable`](crate::config::Setting::is_changeable) identifies all.
+/// [`Setting::is_changeable`](caskade_config::Setting::is_changeable) identifies all.
 pub const RELOADED: [&str; 7] = [
     "client_idle_s",
     "history_bytes",
@@ -73,7 +73,7 @@ impl Reload {
 
     fn reload_settings(&self) {
         let mut present = self.settings.lock();
-        let loaded = match config::load(&self.args, std::env::vars()) {
+        let loaded = match caskade_config::load(&self.args, std::env::vars()) {
             Ok(loaded) => loaded,
             Err(problems) => {
                 let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -99,7 +99,7 @@ impl Reload {
         }
         let (new, changeable) = (settings.without_saved(), changeable());
         let (applied, waiting): (Vec<_>, Vec<_>) =
-            config::changed(&present, &new).into_iter().partition(|key| changeable.contains(key));
+            caskade_config::changed(&present, &new).into_iter().partition(|key| changeable.contains(key));
         tracing::info!(changed = applied.join(" "), "SIGHUP: adopted the changed settings");
         if !waiting.is_empty() {
             tracing::warn!(

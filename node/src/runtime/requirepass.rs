@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
+use caskade_base::documents::{DocumentName, SharedSettings};
+use caskade_frontend::access::Access;
+
 use super::Node;
-use crate::access::Access;
-use crate::documents::{DocumentName, SharedSettings};
 use crate::lifecycle::Refusal;
 
 const NO_EFFECT: &str = "requirepass would have no effect, because ACL SETUSER has defined the default user \

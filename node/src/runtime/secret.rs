@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::password;
+use caskade_base::durable;
+use caskade_base::identity::ClusterSecret;
+use caskade_config::Settings;
 
 use super::private;
-use crate::config::Settings;
-use crate::durable;
-use crate::identity::ClusterSecret;
 
 /// Path of the user's secret within the directory for the state of programs.
 const USER_FILE: &str = "caskade/cluster.secret";

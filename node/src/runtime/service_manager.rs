@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use caskade_api::Health;
+use caskade_frontend::starting::Start;
 use sd_notify::NotifyState;
 
 use super::Node;
-use crate::api::Health;
-use crate::frontend::starting::Start;
 
 /// Time between two reports; the unit's WatchdogSec must be longer.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -6,32 +6,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use caskade_base::host::Host;
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_base::identity::{ClusterSecret, Identity};
+use caskade_base::supervise::{Part, Supervisor};
+use caskade_cluster::net::Network;
+use caskade_cluster::state::standing::STANDING_NOTE;
+use caskade_cluster::state::{Change, ClusterState, StoreCondition};
+use caskade_cluster::topology::{Topology, TopologyConfig};
+use caskade_config::Settings;
 use caskade_engine::replicated;
 use caskade_engine::testing::RealFileSystem;
+use caskade_frontend::starting::{Start, Wait};
 use tokio::net::TcpListener;
 
 use super::from_settings::{engine_options, network_config, together_at_founding};
 use super::listener::backlog;
 use super::wiring::{Inbound, LogTransport, temporary_network};
 use super::{Node, Parts, passwords, private};
-use crate::cluster::standing::STANDING_NOTE;
-use crate::cluster::state::{Change, ClusterState, StoreCondition};
-use crate::config::Settings;
 use crate::control::{NoteSuperseded, Returning};
 use crate::first_release;
-use crate::frontend::starting::{Start, Wait};
-use crate::host::Host;
-use crate::id::{ClusterId, NodeId};
-use crate::identity::{ClusterSecret, Identity};
 use crate::lifecycle::Refusal;
 use crate::member::claim::Claims;
 use crate::member::join::{self, Introduction};
 use crate::member::store::{self, Past, Store};
 use crate::member::{announcement, client_addr, keep_connected, original, peer_addrs, rejoin_as_new};
-use crate::net::Network;
-use crate::supervise::{Part, Supervisor};
 use crate::takeover::{compare, superseded_log};
-use crate::topology::{Topology, TopologyConfig};
 
 /// Number of checks for voters, 10 ms apart, while a topology log begins.
 const VOTERS_LOOKS: u32 = 300;

@@ -3,19 +3,19 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
+use caskade_base::identity::ClusterSecret;
+use caskade_cluster::net::{Class, Handler, NetError, Network, NetworkConfig, Peers, Responder, wire};
+use caskade_cluster::topology::{RaftTransport, Topology};
 use futures::future::BoxFuture;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber as _;
 
 use super::Node;
 use crate::control::{CONTROL_BYTES_MAX, ControlAnswer, ControlRequest, Descent, Envelope, envelope};
-use crate::id::NodeId;
-use crate::identity::ClusterSecret;
 use crate::member::claim::Claims;
 use crate::member::introduce_early;
-use crate::net::{Class, Handler, NetError, Network, NetworkConfig, Peers, Responder, wire};
 use crate::takeover::answer_early;
-use crate::topology::{RaftTransport, Topology};
 
 /// Receiver of the network's calls: the node, once it exists. Before, it only reports the log that this node
 /// follows and whether it claims the founding, and leaves other calls unanswered.

@@ -5,15 +5,15 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::net::{Peers, wire};
+use caskade_cluster::state::ClusterState;
 
-use crate::cluster::state::ClusterState;
 use crate::control::{
     ControlAnswer, ControlRequest, Envelope, GenerationReport, NoteSuperseded, Relation, ask, envelope,
     record_superseded, refusal, relation,
 };
-use crate::id::NodeId;
-use crate::mutation::{Mutation, planted};
-use crate::net::{Peers, wire};
 
 /// Time limit for another member to report its generation.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ pub async fn compare(
     if unheard.is_empty() || planted(Mutation::ServeUncompared) {
         return Ok(false);
     }
-    let addrs = |(node, member): (&NodeId, &crate::cluster::state::Member)| {
+    let addrs = |(node, member): (&NodeId, &caskade_cluster::state::Member)| {
         (*node, member.announcement.peer_addrs.clone())
     };
     let book: HashMap<_, _> = state.members.iter().filter(|(node, _)| **node != own).map(addrs).collect();

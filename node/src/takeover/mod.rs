@@ -20,17 +20,18 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 pub use self::compare::{answer_early, compare};
-use crate::api::{TakeoverAnswer, seconds};
-use crate::cluster::state::{Change, ClusterState, Takeover};
-use crate::cluster::takeover::Prospect;
-use crate::config::PairTakeover;
+use caskade_api::{TakeoverAnswer, seconds};
+use caskade_base::host::Host;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::takeover::Prospect;
+use caskade_cluster::state::{Change, ClusterState, Takeover};
+use caskade_cluster::topology::Agreement;
+use caskade_config::PairTakeover;
+use caskade_data::Plane;
+
 use crate::context::Context;
 use crate::control::{Control, ControlAnswer, ControlRequest, GenerationReport};
-use crate::data::Plane;
-use crate::host::Host;
-use crate::id::NodeId;
 use crate::lifecycle::{Lifecycle, Refusal};
-use crate::topology::Agreement;
 
 /// Time limit for the other nodes to report their generation.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -345,8 +346,9 @@ fn answer(
 
 #[cfg(test)]
 mod tests {
+    use caskade_cluster::state::takeover::Generation;
+
     use super::*;
-    use crate::cluster::takeover::Generation;
 
     fn node(number: u8) -> NodeId {
         NodeId::from_bytes([number; 32])

@@ -11,16 +11,15 @@
 //!   While this node has no committed state, it looks for its cluster at the addresses in that file, and
 //!   follows no generation older than the one in that file.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::Context as _;
+use caskade_base::durable::rename;
+use caskade_base::identity::replace_file;
+use caskade_cluster::topology::NEXT_FOLDER;
 
 use crate::control::Returning;
-use crate::durable::rename;
-use crate::identity::replace_file;
-use crate::topology::NEXT_FOLDER;
 
 const LOG_FOLDER: &str = "topology";
 const SUPERSEDED: &str = "superseded";

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_node::cluster::lease::LastConfirmation;
-use caskade_node::cluster::state::{Change, ClusterState, Verdict};
-use caskade_node::id::{Epoch, NodeId, Partition};
-use caskade_node::topology::{Agreement, Committed, Proposal, ProposeError, choose_voters};
+use caskade_base::id::{Epoch, NodeId, Partition};
+use caskade_cluster::state::lease::LastConfirmation;
+use caskade_cluster::state::{Change, ClusterState, Verdict};
+use caskade_cluster::topology::{Agreement, Committed, Proposal, ProposeError, choose_voters};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::exchange::{self, Ticket};
 use caskade_engine::slots::{Partition, partition_of};
 use caskade_engine::spaces::client_key;
-use caskade_node::exchange::{self, Ticket};
-use caskade_node::kv::{
+use caskade_kv::{
     Action, Answer, Comparison, Condition, Deadline, ExpireCondition, ExpiryPolicy, Failure, Operation,
     Outcome, Step, Transaction,
 };

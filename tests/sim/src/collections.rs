@@ -16,8 +16,8 @@ use std::time::Duration;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::page_key;
-use caskade_node::kv::Failure;
-use caskade_node::kv::collection::{Head, Kind};
+use caskade_kv::Failure;
+use caskade_kv::collection::{Head, Kind};
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -83,7 +83,7 @@ impl Collections {
         let is_resp = asked == Profile::Scripts;
         let mut kinds = Vec::from_iter(Kind::ALL.map(|kind| (kind, false)).into_iter().filter(|_| !is_resp));
         if asked == Profile::Large {
-            caskade_node::kv::use_small_sizes(true);
+            caskade_kv::use_small_sizes(true);
             // The model of a string is a list of its words.
             kinds = vec![kinds[seed as usize % kinds.len()], (Kind::List, true)];
         }
@@ -183,7 +183,7 @@ impl Collections {
         let number = world.nodes.iter().position(|node| node.id == primary)?;
         let engine = &world.nodes[number].process.as_ref()?.engine;
         let record = engine.read(key.as_bytes()).ok()?.filter(|record| record.expiry_ms == 0)?;
-        let kind = caskade_node::kv::is_head(record.user_flags).then(|| Kind::of(record.user_flags))?;
+        let kind = caskade_kv::is_head(record.user_flags).then(|| Kind::of(record.user_flags))?;
         let head = Head::decode(&record.value?)
             .filter(|head| head.alarm_ms == 0 && kind != Some(Kind::SortedSet))?;
         let page = page_key(partition, head.paging.as_ref()?.id, head.pointers()?.first()?.number);

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use caskade_base::id::Incarnation;
+use caskade_cluster::state::operations::AdminOperation;
+use caskade_cluster::state::{Change, PartitionState, Replica, ReplicaRole};
 use caskade_engine::testing::{Fault as DiskFault, FaultyFileSystem, FileCall};
-use caskade_node::cluster::operations::AdminOperation;
-use caskade_node::cluster::state::{Change, PartitionState, Replica, ReplicaRole};
-use caskade_node::id::Incarnation;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};

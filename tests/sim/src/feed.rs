@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_api::feed::Position;
+use caskade_data::{ChangesQuery, NewRecords};
 use caskade_engine::slots::Partition;
 use caskade_engine::{ReadError, Record};
-use caskade_node::api::feed::Position;
-use caskade_node::data::{ChangesQuery, NewRecords};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

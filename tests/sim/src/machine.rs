@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use caskade_node::host::{Machine, Work};
+use caskade_base::host::{Machine, Work};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::RngExt;

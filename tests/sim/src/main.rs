@@ -6,8 +6,8 @@ use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use caskade_node::api::PROTOCOL_MAX;
-use caskade_node::mutation::Mutation;
+use caskade_api::PROTOCOL_MAX;
+use caskade_base::mutation::Mutation;
 use caskade_sim::faults::{Attack, Profile};
 use caskade_sim::run::{Failed, Report, run, run_scene};
 use caskade_sim::schedule::Scene;
@@ -302,7 +302,7 @@ impl FormatTime for Clock {
 /// Plants a bug, if this build has them.
 #[cfg(debug_assertions)]
 fn plant(mutation: Mutation) {
-    caskade_node::mutation::plant(mutation);
+    caskade_base::mutation::plant(mutation);
 }
 
 /// Plants nothing: programs built to be used have no planted bugs.

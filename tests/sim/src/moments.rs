@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_data::Plane;
 use caskade_engine::Record;
 use caskade_engine::replicated::digest_of;
 use caskade_engine::slots::{Partition, is_reserved, partition_of};
-use caskade_node::data::Plane;
-use caskade_node::kv::{Action, Failure, Operation, Step, Transaction};
+use caskade_kv::{Action, Failure, Operation, Step, Transaction};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_node::id::NodeId;
-use caskade_node::net::{CallError, Class, Done, Responder, Transport};
+use caskade_base::id::NodeId;
+use caskade_cluster::net::{CallError, Class, Done, Responder, Transport};
 use caskade_node::runtime::Node;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;

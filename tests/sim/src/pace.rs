@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use caskade_node::host::Work;
+use caskade_base::host::Work;
 use rand::RngExt;
 
 use crate::streams::RandomStreams;

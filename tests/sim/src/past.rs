@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
 use bytes::Bytes;
+use caskade_data::Plane;
 use caskade_engine::past::ChangedKeys;
 use caskade_engine::slots::{Partition, partition_of};
-use caskade_node::data::Plane;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

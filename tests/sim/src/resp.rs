@@ -44,8 +44,8 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_node::config::Settings;
-use caskade_node::kv::{shrink_limits, use_small_sizes};
+use caskade_config::Settings;
+use caskade_kv::{shrink_limits, use_small_sizes};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

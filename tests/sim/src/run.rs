@@ -21,12 +21,12 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_api::PROTOCOL_MAX;
+use caskade_cluster::state::ReplicaRole;
+use caskade_config::Settings;
 use caskade_engine::slots::partition_of;
 use caskade_engine::{Record, SyncPolicy, Version};
-use caskade_node::api::PROTOCOL_MAX;
-use caskade_node::cluster::state::ReplicaRole;
-use caskade_node::config::Settings;
-use caskade_node::kv::use_small_sizes;
+use caskade_kv::use_small_sizes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -35,7 +35,6 @@ use rand::{RngExt, SeedableRng};
 pub(crate) use self::mishaps::start_copy;
 pub(crate) use self::older_base::{RECEIPT_MS, take_over};
 pub use self::report::{Failed, Report};
-use crate::FormerBug;
 use crate::clients::{Clients, halves, is_pair, partitions};
 use crate::collections::{self, Collections};
 use crate::faults::{Attack, Fault, Profile};
@@ -43,14 +42,12 @@ use crate::feed::{Followed, Readers};
 use crate::history::{Ask, Reply};
 use crate::invariants::{self, Watch};
 use crate::moments::Moments;
-use crate::past;
 use crate::schedule::{Scene, draw};
 use crate::sequences::{LAYOUTS, search};
 use crate::settings::{self, Choice};
-use crate::sides;
 use crate::walks::Walks;
-use crate::wall_clocks;
 use crate::world::{Shape, SimNode, World};
+use crate::{FormerBug, past, sides, wall_clocks};
 
 /// Partitions of most seeds: enough for those of the clients to be on several nodes, at a third of the time
 /// that all partitions cost. One seed in [`EVERY_PARTITION`] has them all, and each one in a release build.

@@ -6,9 +6,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use caskade_api::databases::Databases;
 use caskade_engine::slots::is_reserved;
 use caskade_engine::spaces::{Database, Placement, stored_key};
-use caskade_node::api::databases::Databases;
 
 use crate::faults::Profile;
 

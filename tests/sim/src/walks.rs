@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_data::{ChangesQuery, Plane};
 use caskade_engine::slots::{Partition, partition_of};
-use caskade_node::data::{ChangesQuery, Plane};
-use caskade_node::kv::{Action, Failure, Operation, Outcome, Step, Transaction};
+use caskade_kv::{Action, Failure, Operation, Outcome, Step, Transaction};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -9,20 +9,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::disk::Mark;
+use caskade_base::host::Host;
+use caskade_base::id::{ClusterId, Incarnation, NodeId, Partition};
+use caskade_cluster::net::Peers;
+use caskade_cluster::state::{Announcement, StoreCondition};
+use caskade_config::Settings;
+use caskade_data::DamageFound;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::testing::FaultyFileSystem;
 use caskade_engine::{Options, SyncPolicy};
-use caskade_node::cluster::state::{Announcement, StoreCondition};
-use caskade_node::config::Settings;
 use caskade_node::coordinator::supported_versions;
-use caskade_node::data::DamageFound;
-use caskade_node::disk::Mark;
-use caskade_node::host::Host;
-use caskade_node::id::{ClusterId, Incarnation, NodeId, Partition};
 use caskade_node::member::BUILD;
-use caskade_node::net::Peers;
 use caskade_node::runtime::{Node, Parts};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -660,7 +660,7 @@ impl World {
         options.map_files = false;
         options.reserve_bytes = self.reserve_bytes;
         options.background = false;
-        options.budget = Budget::on_clock(0, caskade_node::host::instant);
+        options.budget = Budget::on_clock(0, caskade_base::host::instant);
         options.log_thread = false;
         (self.tune)(&mut options);
         options

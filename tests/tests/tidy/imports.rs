@@ -12,8 +12,8 @@ use super::source::{SOURCES, Source};
 
 const CRATES: [&str; 6] =
     ["engine/src/", "cli/src/", "cli/transfer/src/", "tui/src/", "tests/src/", "tests/sim/src/"];
-/// Crates of the node that name each other's folders under `crate::`, so that they have one tree of modules.
-/// The compiler keeps a crate from importing a higher one.
+/// Crates of the node between whose folders [`MAY_IMPORT`] applies. The compiler keeps a crate from importing
+/// a higher one.
 const NODE: [&str; 6] = [
     "node/src/",
     "node/base/src/",
@@ -21,6 +21,12 @@ const NODE: [&str; 6] = [
     "node/cluster/src/",
     "node/data/src/",
     "node/frontend/src/",
+];
+/// Crates that count as one folder, apart from these folders of theirs.
+const AS_ONE_FOLDER: [(&str, &[&str]); 3] = [
+    ("config", &["logging"]),
+    ("data", &["partition", "recovery"]),
+    ("frontend", &["access", "rows", "script"]),
 ];
 /// Files of one folder that may import each other in a circle.
 const CIRCLE_FILES_MAX: usize = 3;
@@ -33,14 +39,14 @@ const MAY_IMPORT: [(&str, &[&str]); 27] = [
     ("documents", &[]),
     ("databases", &["documents"]),
     ("tracking", &["databases"]),
-    ("cluster", &["databases", "documents"]),
+    ("state", &["databases", "documents"]),
     ("platform", &[]),
     ("host", &["platform", "supervise"]),
     ("net", &["exchange", "identity", "supervise", "reserve"]),
-    ("topology", &["cluster", "durable", "identity", "reserve", "supervise"]),
-    ("first_release", &["cluster", "documents"]),
-    ("partition", &["cluster"]),
-    ("recovery", &["cluster", "partition"]),
+    ("topology", &["state", "durable", "identity", "reserve", "supervise"]),
+    ("first_release", &["state", "documents"]),
+    ("partition", &["state"]),
+    ("recovery", &["state", "partition"]),
     (
         "data",
         &[
@@ -49,7 +55,7 @@ const MAY_IMPORT: [(&str, &[&str]); 27] = [
             "documents",
             "partition",
             "recovery",
-            "cluster",
+            "state",
             "exchange",
             "net",
             "disk",
@@ -81,15 +87,15 @@ const MAY_IMPORT: [(&str, &[&str]); 27] = [
     ("config", &["disk"]),
     ("logging", &["config", "supervise"]),
     ("supervise", &[]),
-    ("lifecycle", &["cluster", "data"]),
+    ("lifecycle", &["state", "data"]),
     ("context", &["config", "data", "lifecycle", "net", "topology"]),
-    ("control", &["context", "cluster", "lifecycle", "net", "topology"]),
-    ("coordinator", &["context", "cluster", "control", "data", "lifecycle", "topology"]),
+    ("control", &["context", "state", "lifecycle", "net", "topology"]),
+    ("coordinator", &["context", "state", "control", "data", "lifecycle", "topology"]),
     (
         "takeover",
         &[
             "context",
-            "cluster",
+            "state",
             "config",
             "control",
             "data",
@@ -104,7 +110,7 @@ const MAY_IMPORT: [(&str, &[&str]); 27] = [
         "member",
         &[
             "context",
-            "cluster",
+            "state",
             "config",
             "control",
             "coordinator",
@@ -127,7 +133,7 @@ const MAY_IMPORT: [(&str, &[&str]); 27] = [
         &[
             "identity",
             "context",
-            "cluster",
+            "state",
             "config",
             "control",
             "data",
@@ -143,10 +149,11 @@ const MAY_IMPORT: [(&str, &[&str]); 27] = [
 ];
 /// Files at the root of the node that every folder but the pure ones may import.
 const FOUNDATION: [&str; 5] = ["id", "clock", "host", "mutation", "pool"];
-const PURE: [&str; 3] = ["cluster", "partition", "recovery"];
+const PURE: [&str; 3] = ["state", "partition", "recovery"];
 /// Folders and files that may import all others.
 const ASSEMBLY: [&str; 4] = ["runtime", "program", "lib", "fuzz"];
 
+/// The folder of a crate, and the path of a module within it.
 type Module = Vec<String>;
 type Edges = BTreeMap<usize, BTreeMap<usize, usize>>;
 
@@ -227,14 +234,14 @@ pub(crate) fn without_row() -> Vec<String> {
 }
 
 impl Graph {
-    /// Returns the graphs of all crates, those that share the node's modules as one.
+    /// Returns the graphs of all crates, those of [`NODE`] as one.
     fn all() -> Vec<Self> {
         let roots = SOURCES.iter().filter_map(|source| source.path.strip_suffix("lib.rs"));
         let apart = roots.filter(|root| root.starts_with("node/") && !NODE.contains(root));
         apart.chain(CRATES).map(|root| Self::of(&[root])).chain([Self::of(&NODE)]).collect()
     }
 
-    /// Reads the crates with these roots. The first one has the root module.
+    /// Reads the crates with these roots.
     fn of(roots: &[&str]) -> Self {
         let mut all: Vec<(Module, &'static Source, Names)> = Vec::new();
         for root in roots {
@@ -245,7 +252,7 @@ impl Graph {
             for (path, source) in files {
                 // A program beside a library is a crate of its own.
                 let of_program = library && path == "main.rs";
-                let module = module(path);
+                let module = module(root, path);
                 if !of_program && !source.is_test_at(1) && all.iter().all(|(known, ..)| *known != module) {
                     all.push((module, source, source_names(source)));
                 }
@@ -280,7 +287,10 @@ impl Graph {
 
     /// Returns the folder or file below the root of the crate that a file belongs to.
     fn unit(&self, file: usize) -> &str {
-        self.files[file].0.first().map_or("lib", String::as_str)
+        let module = &self.files[file].0;
+        let folder = module.get(1).map_or("lib", String::as_str);
+        let whole = AS_ONE_FOLDER.iter().find(|(name, apart)| *name == module[0] && !apart.contains(&folder));
+        whole.map_or(folder, |(name, _)| name)
     }
 
     fn folder(&self, file: usize) -> String {
@@ -339,13 +349,10 @@ fn source_names(source: &Source) -> Names {
 }
 
 /// Returns the module of a file, by its path below the root of the crate.
-fn module(path: &str) -> Module {
-    let path = path.trim_end_matches(".rs");
-    let path = path.strip_suffix("/mod").unwrap_or(path);
-    if ["lib", "main", "mod"].contains(&path) {
-        return Vec::new();
-    }
-    path.split('/').map(str::to_owned).collect()
+fn module(root: &str, path: &str) -> Module {
+    let folder = root.trim_end_matches("/src/").rsplit('/').take(1);
+    let parts = path.trim_end_matches(".rs").split('/').filter(|part| !["lib", "main", "mod"].contains(part));
+    folder.chain(parts).map(str::to_owned).collect()
 }
 
 /// Returns the file that defines what a path names; `None` if it is of another crate.
@@ -360,9 +367,12 @@ fn target(
     let mut rest = path;
     let first = rest.first()?.as_str();
     if first == "crate" {
-        module.clear();
+        module.truncate(1);
     }
-    if ["crate", "self"].contains(&first) {
+    if let Some(other) = first.strip_prefix("caskade_") {
+        module = vec![other.to_owned()];
+        rest = &rest[1..];
+    } else if ["crate", "self"].contains(&first) {
         rest = &rest[1..];
     } else if first != "super" {
         module.push(first.to_owned());
@@ -439,11 +449,12 @@ mod tests {
 
     fn resolve(files: &[(&str, &str)], from: &str, path: &str) -> Option<String> {
         let read: Vec<(Module, Names)> =
-            files.iter().map(|(path, code)| (module(path), names(code))).collect();
+            files.iter().map(|(path, code)| (module("x/src/", path), names(code))).collect();
         let place = read.iter().enumerate().map(|(file, (module, _))| (module, file)).collect();
         let names: Vec<&Names> = read.iter().map(|(_, names)| names).collect();
         let path: Vec<String> = path.split("::").map(str::to_owned).collect();
-        target(&module(from), &path, &place, &names, PASSED_ON_MAX).map(|file| files[file].0.to_owned())
+        target(&module("x/src/", from), &path, &place, &names, PASSED_ON_MAX)
+            .map(|file| files[file].0.to_owned())
     }
 
     #[test]
@@ -461,6 +472,7 @@ mod tests {
             ("a/c.rs", "super::B", Some("b.rs")),
             ("a/c.rs", "super::super::b::B", Some("b.rs")),
             ("a/mod.rs", "c::C", Some("a/c.rs")),
+            ("b.rs", "caskade_x::a::C", Some("a/c.rs")),
             ("b.rs", "std::fmt", None),
             ("b.rs", "crate::api::Status", None),
         ];

@@ -1,8 +1,8 @@
 //! Finds the paths in a Rust file: those of its imports, and those within its code.
 //!
-//! A path counts if it begins with `crate`, `super`, `self` or a module that the file declares. `mod` lines,
-//! the paths of visibilities, and code that only tests have do not count. This module reads tokens and does
-//! not parse Rust: paths inside of macros count, inline modules do not.
+//! A path counts if it begins with `crate`, `super`, `self`, a crate of the workspace or a module that the
+//! file declares. `mod` lines, the paths of visibilities, and code that only tests have do not count. This
+//! module reads tokens and does not parse Rust: paths inside of macros count, inline modules do not.
 
 use super::source::is_word;
 
@@ -90,7 +90,9 @@ fn within_code(tokens: &[Token<'_>], at: usize, names: &mut Names) -> usize {
 
 fn is_local(path: &[String], modules: &[(String, bool)]) -> bool {
     let Some(first) = path.first() else { return false };
-    ["crate", "super", "self"].contains(&first.as_str()) || modules.iter().any(|(module, _)| module == first)
+    ["crate", "super", "self"].contains(&first.as_str())
+        || first.starts_with("caskade_")
+        || modules.iter().any(|(module, _)| module == first)
 }
 
 /// Reads one branch of an import and everything below it: the paths, each with the name that it binds.

@@ -5,9 +5,10 @@ use anyhow::Result;
 use super::exceptions::{Found, check};
 use super::source::{SOURCES, Source};
 
-const FOLDERS: [&str; 2] = ["node/frontend/src/frontend/", "node/frontend/src/script/"];
+const FOLDER: &str = "node/frontend/src/";
 /// Parts of the paths of files that only real machines run.
-const REAL: [&str; 9] = [
+const REAL: [&str; 10] = [
+    "/access/",
     "/http/",
     "/memcached/",
     "/arrival.rs",
@@ -25,8 +26,7 @@ const CLOCKS: [&str; 2] = ["Instant::now", ".elapsed()"];
 #[test]
 fn the_front_end_replays_from_a_seed() -> Result<()> {
     let is_simulated = |source: &&Source| {
-        FOLDERS.iter().any(|folder| source.path.starts_with(folder))
-            && !REAL.iter().any(|part| source.path.contains(part))
+        source.path.starts_with(FOLDER) && !REAL.iter().any(|part| source.path.contains(part))
     };
     check(
         "replay",

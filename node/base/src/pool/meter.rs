@@ -136,7 +136,7 @@ impl Meter {
     }
 }
 
-impl crate::kv::DraftMeter for Meter {
+impl caskade_kv::DraftMeter for Meter {
     fn cover(&self, bytes: u64) -> bool {
         self.set(Part::Draft, bytes)
     }

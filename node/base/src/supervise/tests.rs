@@ -13,14 +13,14 @@ use crate::host::Host;
 const STARTS: [(&str, usize); 16] = [
     ("engine/src/log.rs", 1),
     ("engine/src/background.rs", 1),
-    ("node/frontend/src/frontend/http/mod.rs", 1),
-    ("node/frontend/src/frontend/memcached/state.rs", 1),
-    ("node/frontend/src/frontend/starting.rs", 1),
+    ("node/frontend/src/http/mod.rs", 1),
+    ("node/frontend/src/memcached/state.rs", 1),
+    ("node/frontend/src/starting.rs", 1),
     // The work of one request: if it ends without a reply, that client gets an error.
-    ("node/data/src/data/route/driver/inputs.rs", 1),
+    ("node/data/src/route/driver/inputs.rs", 1),
     // Not contained: they end when their work is done, or by a panic, which ends the node.
-    ("node/frontend/src/frontend/server.rs", 2),
-    ("node/frontend/src/frontend/threads.rs", 3),
+    ("node/frontend/src/server.rs", 2),
+    ("node/frontend/src/threads.rs", 3),
     ("node/base/src/host.rs", 4),
     ("node/config/src/logging/mod.rs", 1),
     ("node/cluster/src/net/link.rs", 1),

@@ -20,6 +20,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::identity::ClusterSecret;
 use futures::future::Either;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Future};
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -32,7 +33,6 @@ use sha2::Sha256;
 use super::cork::Corked;
 use super::pending_admissions;
 use super::tls::{self, Tls};
-use crate::identity::ClusterSecret;
 
 /// Names Noise and the handshake above, so that the negotiation with a peer of another version fails.
 const PROTOCOL: &str = "/caskade/admission/1";

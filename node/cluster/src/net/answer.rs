@@ -8,6 +8,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_base::exchange::{self, Sleeper};
+use caskade_base::id::NodeId;
+use caskade_base::pool::{Grant, Pool, Share};
 use futures::future::{Either, select};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
 use libp2p::Stream;
@@ -18,9 +21,6 @@ use super::intake::Intake;
 use super::link::{READ_BYTES, READS_PER_TURN};
 use super::wire::{BODY_BYTES_MAX, FrameReader, FrameWriter, Kind};
 use super::{Class, NetLimits, Refused, Shared};
-use crate::exchange::{self, Sleeper};
-use crate::id::NodeId;
-use crate::pool::{Grant, Pool, Share};
 
 /// Sender of the answer to one call. If it is dropped without an answer, the caller gets
 /// [`super::CallError::Lost`].

@@ -2,10 +2,9 @@
 
 use std::net::SocketAddr;
 
+use caskade_base::identity::ClusterSecret;
+use caskade_base::supervise::Supervisor;
 use libp2p::identity::Keypair;
-
-use crate::identity::ClusterSecret;
-use crate::supervise::Supervisor;
 
 /// Limits of the memory that the network uses.
 #[derive(Debug, Clone)]

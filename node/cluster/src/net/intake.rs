@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use caskade_base::pool::{Grant, Pool, READ_COPIES, Share, WRITTEN_COPIES};
+
 use super::Class;
 use super::wire::FrameReader;
-use crate::pool::{Grant, Pool, READ_COPIES, Share, WRITTEN_COPIES};
 
 /// The memory of one reading end.
 pub(super) struct Intake {

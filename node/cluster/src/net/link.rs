@@ -15,6 +15,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::exchange::{self, Sleeper};
+use caskade_base::id::NodeId;
+use caskade_base::pool::Share;
+use caskade_base::supervise::contained;
 use futures::future::{Either, select};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
 use libp2p::{PeerId, Stream};
@@ -24,10 +28,6 @@ use tokio::sync::Notify;
 use super::intake::Intake;
 use super::wire::{BODY_BYTES_MAX, FrameReader, FrameWriter, HEADER_BYTES, Kind};
 use super::{CallError, Class, NetLimits, Refused, Shared};
-use crate::exchange::{self, Sleeper};
-use crate::id::NodeId;
-use crate::pool::Share;
-use crate::supervise::contained;
 
 /// Maximum number of bytes per read from a substream.
 pub(super) const READ_BYTES: usize = 32 * 1024;

@@ -68,7 +68,7 @@ use self::shared::{Command, Shared};
 pub use self::silence::Silence;
 pub use self::stats::NetStats;
 pub use self::swarm::try_bind;
-use crate::id::NodeId;
+use caskade_base::id::NodeId;
 
 /// Stops the network's tasks when the last [`Network`] is dropped.
 struct Stopper {
@@ -125,7 +125,7 @@ impl Network {
         config: NetworkConfig,
         handler: Arc<dyn Handler>,
         backlog: u32,
-        pool: Arc<crate::pool::Pool>,
+        pool: Arc<caskade_base::pool::Pool>,
     ) -> Result<Self, NetError> {
         swarm::start(config, handler, backlog, pool).await
     }
@@ -280,7 +280,7 @@ impl Transport for Network {
         }
     }
 
-    fn pool(&self) -> Arc<crate::pool::Pool> {
+    fn pool(&self) -> Arc<caskade_base::pool::Pool> {
         Arc::clone(&self.shared.pool)
     }
 

@@ -8,9 +8,8 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use caskade_base::id::NodeId;
 use parking_lot::Mutex;
-
-use crate::id::NodeId;
 
 /// Maximum number of peers whose addresses are kept.
 const OBSERVED_MAX: usize = 8192;

@@ -10,9 +10,10 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 pub use super::link::Done;
+use caskade_base::id::NodeId;
+use caskade_base::pool::Pool;
+
 use super::{CallError, Class, NetStats, Refusals};
-use crate::id::NodeId;
-use crate::pool::Pool;
 
 /// Carrier of calls and gossip. It gives the guarantees of the [module](super).
 pub trait Transport: Send + Sync + 'static {

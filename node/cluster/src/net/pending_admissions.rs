@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use caskade_base::supervise::contained;
 use futures::future::BoxFuture;
 use futures::{AsyncRead, AsyncWrite, FutureExt as _};
 use libp2p::Multiaddr;
@@ -22,7 +23,6 @@ use tokio::sync::oneshot;
 
 use super::address::socket_addr;
 use super::admission::{AdmissionError, HANDSHAKE_MS_MAX};
-use crate::supervise::contained;
 
 /// Maximum number of bytes a connection may send before it is admitted. An admission takes less than 1000.
 pub(super) const BYTES_MAX: usize = 16 * 1024;

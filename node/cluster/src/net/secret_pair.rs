@@ -2,12 +2,11 @@
 //!
 //! The proofs travel only over an admitted connection. They show a peer no more than the admission does.
 
+use caskade_api::SecretsMatch;
+use caskade_base::identity::ClusterSecret;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-
-use crate::api::SecretsMatch;
-use crate::identity::ClusterSecret;
 
 /// Differs from the label of the admission, so that these proofs admit nobody.
 const LABEL: &[u8] = b"caskade pair of secrets 1";

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
 use libp2p::Multiaddr;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -15,7 +16,6 @@ use super::link::Link;
 use super::observed::{Observed, Unresolved};
 use super::stats::Counters;
 use super::{Class, DialError, NetLimits, Refusals, Refused, Responder, address};
-use crate::id::NodeId;
 
 const BACK_OFF_FIRST_MS: u64 = 50;
 /// Longest pause between two dials of a peer.
@@ -78,7 +78,7 @@ pub(super) struct Shared {
     pub(super) local: NodeId,
     pub(super) handler: Arc<dyn Handler>,
     pub(super) limits: NetLimits,
-    pub(super) pool: Arc<crate::pool::Pool>,
+    pub(super) pool: Arc<caskade_base::pool::Pool>,
     pub(super) counters: Counters,
     pub(super) refusals: Arc<Refusals>,
     pub(super) started: Instant,

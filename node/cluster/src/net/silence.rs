@@ -8,7 +8,7 @@
 //! Invariants: a connection that delivers data in bulk is not silent, although its answers wait behind that
 //! data. Time in which this process did not run does not count.
 
-use crate::mutation::{Mutation, planted};
+use caskade_base::mutation::{Mutation, planted};
 
 /// The silence of one connection, as one of its ends observes it.
 #[derive(Clone, Debug)]

@@ -15,6 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use caskade_base::id::NodeId;
+use caskade_base::pool::Pool;
+use caskade_base::supervise::{Part, contained};
 use futures::StreamExt;
 use futures::io::BufReader;
 use libp2p::core::muxing::StreamMuxerBox;
@@ -41,9 +44,6 @@ use super::{
     Class, Command, DialError, Handler, NetError, Network, NetworkConfig, Refusals, Refused, Shared, Stopper,
     address, answer, gossip, node_of, windows,
 };
-use crate::id::NodeId;
-use crate::pool::Pool;
-use crate::supervise::{Part, contained};
 
 /// Maximum number of commands queued for the swarm task.
 const COMMANDS_MAX: usize = 1024;

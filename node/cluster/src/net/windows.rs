@@ -4,9 +4,8 @@
 //! no option for that sum. But yamux sets the first window of each allowed substream aside from it, so more
 //! allowed substreams leave less growth. [`Watched`](super::watched::Watched) bounds their real number.
 
+use caskade_base::pool::Pool;
 use libp2p::yamux;
-
-use crate::pool::Pool;
 
 /// The sum of the windows of one connection, and the first window of a substream, as yamux has them.
 const ALL_WINDOWS_BYTES: u64 = 1 << 30;

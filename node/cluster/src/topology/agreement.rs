@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::{Committed, Proposal, ProposeError, Topology};
-use crate::cluster::state::{Change, ClusterState};
-use crate::id::NodeId;
+use crate::state::{Change, ClusterState};
 
 /// A node's part in the topology log. [`Topology`] documents the guarantees of each method.
 pub trait Agreement: Send + Sync + 'static {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::state::{ClusterState, Member, MemberStatus};
-use crate::id::NodeId;
+use caskade_base::id::NodeId;
+
+use crate::state::{ClusterState, Member, MemberStatus};
 
 /// Returns how many voters a cluster of this many members should have. Two voters are worse than one: a
 /// failure of either one would stop both.

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::id::NodeId;
+use caskade_base::id::NodeId;
 
 /// The topology log cannot be opened or founded.
 #[derive(Debug, thiserror::Error)]

@@ -13,8 +13,9 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
+use caskade_base::durable;
+
 use super::error::TopologyError;
-use crate::durable;
 
 const HEADER_BYTES: usize = 24;
 

@@ -15,13 +15,13 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use caskade_base::{durable, reserve};
 use serde::{Deserialize, Serialize};
 
 use super::codec;
 use super::error::TopologyError;
 use super::types::{Entry, LogId};
-use crate::cluster::state::Change;
-use crate::{durable, reserve};
+use crate::state::Change;
 
 const FILE_MAGIC: [u8; 8] = *b"CKADTLOG";
 /// First bytes of a log of a build before the first release, whose entries have another layout.

@@ -18,6 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use caskade_base::id::NodeId;
+#[cfg(all(feature = "mutations", debug_assertions))]
+use caskade_base::supervise::Supervisor;
+use caskade_base::supervise::{Part, ThreadGuard};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
@@ -29,10 +33,6 @@ use super::log_file::{Log, LogFile, Record};
 use super::patience::Patience;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::{codec, state_machine};
-use crate::id::NodeId;
-#[cfg(all(feature = "mutations", debug_assertions))]
-use crate::supervise::Supervisor;
-use crate::supervise::{Part, ThreadGuard};
 
 pub(super) const LOG_NAME: &str = "log";
 pub(super) const VOTE_NAME: &str = "vote";

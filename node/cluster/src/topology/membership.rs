@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use caskade_base::id::NodeId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, EmptyNode};
 
 use super::types::Metrics;
 use super::{ProposeError, Topology};
-use crate::id::NodeId;
 
 /// Maximum number of entries that a learner may lack when it becomes a voter.
 const CATCH_UP_ENTRIES_MAX: u64 = 16;

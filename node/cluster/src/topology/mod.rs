@@ -1,7 +1,7 @@
 //! The topology plane: a small consensus log whose state machine is the [`ClusterState`].
 //!
 //! At most five members vote (see [`choose_voters`]); the others are learners. The leader of the log is the
-//! coordinator. This folder reaches agreement on changes; [`crate::cluster`] decides them. `log_store`,
+//! coordinator. This folder reaches agreement on changes; [`crate::state`] decides them. `log_store`,
 //! `log_file`, `state_machine` and `files` store the log in the directory `topology/`, `network` sends
 //! its messages and `receiver` answers them, `driver` chooses the voters. `patience` fits an election to slow
 //! disks.
@@ -78,12 +78,13 @@ use self::network::Network;
 use self::receiver::Candidacies;
 use self::state_machine::StateMachine;
 pub use self::types::Proposal;
+use caskade_base::clock::monotonic_ms;
+use caskade_base::id::{Epoch, NodeId};
+use caskade_base::supervise::{Part, Supervisor, ThreadGuard};
+
 use self::types::{Metrics, Raft, TypeConfig, Vote};
-use crate::clock::monotonic_ms;
-use crate::cluster::lease::LastConfirmation;
-use crate::cluster::state::{Change, ClusterState, Verdict};
-use crate::id::{Epoch, NodeId};
-use crate::supervise::{Part, Supervisor, ThreadGuard};
+use crate::state::lease::LastConfirmation;
+use crate::state::{Change, ClusterState, Verdict};
 
 /// Longest encoding of one proposal in bytes: several proposals and their framing must fit one message.
 pub const PROPOSAL_BYTES_MAX: usize = 1 << 20;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
 use futures::future::BoxFuture;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
@@ -20,7 +21,6 @@ use super::codec;
 use super::message::{Appended, Request, Response};
 use super::patience::Patience;
 use super::types::{Snapshot, TypeConfig, Vote};
-use crate::id::NodeId;
 
 /// Pause before the next attempt to reach an unreachable node.
 const RETRY_MS: u64 = 250;

@@ -11,7 +11,7 @@ use super::error::TopologyError;
 use super::log_file;
 use super::log_store::{LOG_NAME, VOTE_NAME, read_vote};
 use super::state_machine::StateMachine;
-use crate::cluster::state::{Change, ClusterState, ProtocolVersion};
+use crate::state::{Change, ClusterState, ProtocolVersion};
 
 /// Returns whether the topology log in `dir` has a layout that this build does not know, or has committed a
 /// version of the peer protocol above `supported`. Blocks.

@@ -4,10 +4,11 @@
 //! entries under known ids, or replace committed ones. So a restarted leader is elected again before it
 //! leads, and a node rejects entries that contradict its committed ones.
 //!
-//! The forks that remain are found by their lineage: see [`crate::cluster::lineage`].
+//! The forks that remain are found by their lineage: see [`crate::state::lineage`].
 
 use std::time::Duration;
 
+use caskade_base::id::NodeId;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
@@ -17,7 +18,6 @@ use super::log_file::Log;
 use super::log_store::LogStore;
 use super::patience::Patience;
 use super::types::{Entry, LogId, Raft, TypeConfig};
-use crate::id::NodeId;
 
 /// The checks of a peer's messages against this node's log.
 pub(super) struct Guard<'a> {

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caskade_base::clock::monotonic_ms;
+use caskade_base::id::NodeId;
 use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest};
 use parking_lot::Mutex;
 
@@ -11,8 +13,6 @@ use super::message::{Appended, Request, Response};
 use super::older_copy::Guard;
 use super::types::{LogId, TypeConfig, Vote};
 use super::{Inner, Topology, codec};
-use crate::clock::monotonic_ms;
-use crate::id::NodeId;
 
 /// The requests for this node's vote.
 ///

@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::state::{Member, MemberStatus};
-use crate::id::NodeId;
+use caskade_base::id::NodeId;
+
+use crate::state::{Member, MemberStatus};
 
 /// The voters, and the members that may vote, with the zones that are in use.
 #[derive(Clone, Copy, Debug)]

@@ -19,7 +19,7 @@ use super::codec;
 use super::error::TopologyError;
 use super::files::{self, Kind};
 use super::types::{Applied, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::cluster::state::ClusterState;
+use crate::state::ClusterState;
 
 /// Name of the snapshot's file.
 pub(super) const SNAPSHOT_NAME: &str = "snapshot";

@@ -8,7 +8,7 @@ use super::error::TopologyError;
 use super::log_file;
 use super::log_store::LOG_NAME;
 use super::state_machine::StateMachine;
-use crate::cluster::state::ClusterState;
+use crate::state::ClusterState;
 
 /// Returns the state after the last entry of the log in `dir`. That entry may not be known to be committed: a
 /// node acts on a commit before it has recorded it durably. Blocks.

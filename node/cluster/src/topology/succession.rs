@@ -9,9 +9,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use caskade_base::id::NodeId;
+
 use super::types::Metrics;
 use super::{ProposeError, Topology};
-use crate::id::NodeId;
 
 impl Topology {
     /// Stands for election now. Has no effect on a node that does not vote, or that leads.

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::durable;
+use caskade_base::id::NodeId;
 use futures::future::BoxFuture;
 
 use super::types::Metrics;
 use super::{RaftTransport, Topology, TopologyConfig, TopologyError};
-use crate::cluster::state::Change;
-use crate::durable;
-use crate::id::NodeId;
+use crate::state::Change;
 
 /// Folder of the log that the node's next start uses, beside the folder of the present one.
 pub const NEXT_FOLDER: &str = "topology.next";

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
+use caskade_base::id::{Epoch, NodeId};
 use openraft::EmptyNode;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
 use super::state_machine::StateMachine;
-use crate::cluster::state::{Change, ClusterState, Verdict};
-use crate::id::{Epoch, NodeId};
+use crate::state::{Change, ClusterState, Verdict};
 
 openraft::declare_raft_types!(
     /// Node ids are Caskade's own; addresses are in the cluster state, so a raft node carries none.

@@ -28,7 +28,7 @@ use tracing_subscriber::{EnvFilter, Layer as _, reload};
 
 pub use self::names::name_nodes;
 use self::output::Output;
-use crate::config::LogFormat;
+use crate::LogFormat;
 
 /// Upper bound of the queued lines; further lines are dropped.
 const QUEUE_LINES_MAX: usize = 8192;
@@ -303,6 +303,6 @@ fn log_panic(panic: &std::panic::PanicHookInfo<'_>) {
         thread = thread.name().unwrap_or_default(),
         location,
         "panic: {}{backtrace}",
-        crate::supervise::panic_text(panic.payload())
+        caskade_base::supervise::panic_text(panic.payload())
     );
 }

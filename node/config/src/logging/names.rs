@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use caskade_base::id::NodeId;
 use parking_lot::Mutex;
-
-use crate::id::NodeId;
 
 /// A field's `=`, and the characters with which every id begins.
 const FIELD_WITH_ID: &str = "=12D3KooW";

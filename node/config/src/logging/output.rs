@@ -15,7 +15,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 use super::count_dropped;
-use crate::config::LogFormat;
+use crate::LogFormat;
 
 /// Pause before a write is retried on an output that accepts no bytes now, for instance a non-blocking pipe.
 const FULL_PAUSE: Duration = Duration::from_millis(20);

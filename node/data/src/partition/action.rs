@@ -1,13 +1,13 @@
 //! Actions of a partition: what its shell performs, in the order of the list, before it unlocks the
 //! partition.
 
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ReplicaRef;
 use caskade_engine::Record;
 
 use super::event::Rejection;
 use super::follower::Place;
 use super::recovery::RecoveryStep;
-use crate::cluster::state::ReplicaRef;
-use crate::id::NodeId;
 
 /// Consecutive pending writes, by the sequences of their records. An action names records and carries
 /// none, so that the log and the frames can borrow them from the primary.

@@ -3,11 +3,14 @@
 //! Invariant: the primary of a partition is the first in-sync replica. An "assigned" replica receives new
 //! writes; an away one keeps its data and receives none.
 
+use caskade_base::id::{Epoch, NodeId, Partition, Term};
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::state::absence::Absence;
+use caskade_cluster::state::{
+    ClusterState, PartitionState, Replica, ReplicaRef, ReplicaRole, StoreCondition,
+};
+
 use super::follower::AssignedFollower;
-use crate::cluster::absence::Absence;
-use crate::cluster::state::{ClusterState, PartitionState, Replica, ReplicaRef, ReplicaRole, StoreCondition};
-use crate::id::{Epoch, NodeId, Partition, Term};
-use crate::mutation::{Mutation, planted};
 
 /// Role of a node for a partition by the committed state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,10 +136,11 @@ fn tails(state: &ClusterState, primary: NodeId, partition: Partition) -> Vec<Nod
 
 #[cfg(test)]
 mod tests {
+    use caskade_base::id::{ClusterId, Incarnation};
+    use caskade_cluster::state::samples::{announcement, node};
+    use caskade_cluster::state::{Announcement, Change, Verdict};
+
     use super::*;
-    use crate::cluster::samples::{announcement, node};
-    use crate::cluster::state::{Announcement, Change, Verdict};
-    use crate::id::{ClusterId, Incarnation};
 
     fn announced(number: u8, incarnation: Incarnation, store: StoreCondition) -> Announcement {
         Announcement { store, ..announcement(number, incarnation) }

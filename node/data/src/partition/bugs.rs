@@ -1,4 +1,4 @@
-//! The planted bugs that this crate declares. [`crate::mutation`] has further ones, and the rules.
+//! The planted bugs that this crate declares. [`caskade_base::mutation`] has further ones, and the rules.
 
 caskade_engine::planted_bugs! {
     /// A planted bug of the data plane.

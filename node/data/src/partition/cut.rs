@@ -5,13 +5,14 @@
 //! several partitions may be committed in one cut and only prepared in another: its share then completes that
 //! cut, as it would after the crash (docs/decisions/0027-one-moment.md).
 
+use caskade_base::id::{Partition, Term};
+use caskade_kv::{Share, TransactionId};
+
 use super::execute::Waiter;
 use super::locks::Stage;
 use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings};
 use super::version::version;
-use crate::id::{Partition, Term};
-use crate::kv::{Share, TransactionId};
 
 /// The state of a partition after its newest ordered write.
 #[derive(Clone, Debug)]

@@ -9,17 +9,17 @@
 //! ```
 //! Older builds have their incarnation in all 24 middle bits, and so a 0 in place of the 1.
 
+use caskade_base::id::{Epoch, Incarnation, NodeId, Partition};
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::state::{ClusterState, Replica};
+use caskade_kv::refusals::Refused;
+use caskade_kv::{Answer, Failure, TransactionId, TwoPhase};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::execute::Stopped;
 use super::locks::Stage;
 use super::primary::Primary;
 use super::surroundings::Surroundings;
-use crate::cluster::state::{ClusterState, Replica};
-use crate::id::{Epoch, Incarnation, NodeId, Partition};
-use crate::kv::refusals::Refused;
-use crate::kv::{Answer, Failure, TransactionId, TwoPhase};
-use crate::mutation::{Mutation, planted};
 
 /// The bit before a fingerprint.
 const HAS_FINGERPRINT: u16 = 1 << 15;
@@ -196,10 +196,11 @@ impl<A, W, D> Primary<A, W, D> {
 mod tests {
     use std::sync::Arc;
 
+    use caskade_base::id::ClusterId;
+    use caskade_cluster::state::samples::{announcement, node};
+    use caskade_cluster::state::{Change, OlderGeneration, ReplicaRole, Takeover};
+
     use super::*;
-    use crate::cluster::samples::{announcement, node};
-    use crate::cluster::state::{Change, OlderGeneration, ReplicaRole, Takeover};
-    use crate::id::ClusterId;
 
     /// Returns a cluster in which each partition has two replicas.
     fn pair() -> ClusterState {

@@ -1,11 +1,11 @@
 //! Events of a partition: what happened, as the machines learn it. An event carries the time only where
 //! the time decides.
 
+use caskade_base::id::{NodeId, Term};
 use caskade_engine::Record;
 
 use super::follower::{AssignedFollower, Place};
 use super::recovery::{RecoveryStep, StepFailure};
-use crate::id::{NodeId, Term};
 
 /// Reason why a replica did not accept a frame; its primary reacts to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

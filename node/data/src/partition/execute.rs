@@ -9,9 +9,14 @@
 use std::cell::LazyCell;
 
 use bytes::Bytes;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, is_internal};
+use caskade_kv::{
+    Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, KeyEvent, Operation,
+    Outcome, Purpose, Stamped, Step, Transaction, TwoPhase, evaluate, events, paged,
+};
 use smallvec::SmallVec;
 
 use super::origin::Cause;
@@ -20,11 +25,6 @@ use super::primary::{Phase, Primary};
 use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::transaction::RECORDS_MAX;
 use super::version::{SEQUENCE_MAX, version};
-use crate::kv::{
-    Action, At, Condition, Effect, Entry, Event, EventClasses, ExpiryPolicy, Failure, KeyEvent, Operation,
-    Outcome, Purpose, Stamped, Step, Transaction, TwoPhase, evaluate, events, paged,
-};
-use crate::mutation::{Mutation, planted};
 
 /// Immediate result of an operation at its primary. `R` receives the answer, `E` is the damage of a record.
 #[derive(Debug)]
@@ -493,7 +493,7 @@ pub(super) fn needs_no_state(action: &Action, notified: EventClasses) -> bool {
 /// Returns the answer of the only step of a transaction.
 pub(crate) fn only_outcome(outcome: Outcome) -> Result<Outcome, Failure> {
     let only = if let Outcome::Transaction(Some(mut outcomes)) = outcome { outcomes.pop() } else { None };
-    Ok(only.unwrap_or(Err(crate::kv::ActionError::Impossible))?)
+    Ok(only.unwrap_or(Err(caskade_kv::ActionError::Impossible))?)
 }
 
 /// Returns the record's entry; `None` for a tombstone.

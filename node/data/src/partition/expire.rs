@@ -3,17 +3,17 @@
 //! The caller finds the keys without the partition's lock. Invariant (rule R13): a key is removed only if the
 //! record that has expired is still its newest one, and no transaction has locked it.
 
+use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::spaces::is_internal;
+use caskade_kv::{Effect, Event, Outcome};
 
 use super::execute::{Waiter, record};
 use super::origin::Cause;
 use super::pending::Records;
 use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings};
-use crate::id::Partition;
-use crate::kv::{Effect, Event, Outcome};
-use crate::mutation::{Mutation, planted};
 
 impl<A, R, D> Primary<A, Waiter<R>, D> {
     /// Orders one write that removes those of these distinct keys of clients that have expired, and returns

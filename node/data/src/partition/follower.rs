@@ -5,10 +5,11 @@
 //! that the follower acknowledged. A follower whose session broke receives no frame until a new session
 //! opens.
 
+use caskade_base::id::{Epoch, NodeId};
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::state::{OlderGeneration, ReplicaRef};
+
 use super::event::Rejection;
-use crate::cluster::state::{OlderGeneration, ReplicaRef};
-use crate::id::{Epoch, NodeId};
-use crate::mutation::{Mutation, planted};
 
 /// Pause before a new session to a replica that is behind: it applies the missing log entry within
 /// milliseconds.

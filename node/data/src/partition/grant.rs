@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::spaces::{Space, is_internal, space_of};
+use caskade_kv::{Failure, Outcome, TransactionId, TwoPhase, beyond_limit};
 
 use super::Writes;
 use super::execute::{Decided, Stopped, Waiter};
@@ -16,8 +18,6 @@ use super::surroundings::{Conditions, Surroundings};
 use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, refused};
 use super::two_phase::LOCK_MS;
 use super::version::version;
-use crate::kv::{Failure, Outcome, TransactionId, TwoPhase, beyond_limit};
-use crate::mutation::{Mutation, planted};
 
 /// Upper bound of the bytes of pending pages in the answer to a lock.
 const LOCK_PAGES_BYTES_MAX: u64 = 64 << 10;

@@ -16,9 +16,11 @@
 use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
 use bytes::Bytes;
+use caskade_base::id::Partition;
 use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
 use caskade_engine::slots::{RESERVED, partition_of, reserved_key};
+use caskade_kv::{Failure, TransactionId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
@@ -30,8 +32,6 @@ use super::pending::Records;
 use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::two_phase::JOURNAL_BYTES_MAX;
-use crate::id::Partition;
-use crate::kv::{Failure, TransactionId};
 
 const FIRST_LAYOUT: u8 = 1;
 const VOTES_LAYOUT: u8 = 2;

@@ -7,14 +7,14 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::slots::{all_partitions, is_reserved, reserved_key};
 use caskade_engine::spaces::is_internal;
+use caskade_kv::{Share, TransactionId};
 use serde::{Deserialize, Serialize};
 
 use super::need::KeptRoom;
-use crate::id::Partition;
-use crate::kv::{Share, TransactionId};
-use crate::mutation::{Mutation, planted};
 
 /// About the bytes of an entry in the journal without its lists, and those of one item of a list.
 const ENTRY_BYTES: u64 = 32;

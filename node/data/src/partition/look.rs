@@ -1,18 +1,18 @@
 //! Answers a read of several keys about one of them, if that needs no wait and no write. Pure: no I/O, no
 //! clock.
 //!
-//! Invariant: a stamp is the one that [`Action::Stamp`](crate::kv::Action::Stamp) would return.
+//! Invariant: a stamp is the one that [`Action::Stamp`](caskade_kv::Action::Stamp) would return.
 
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::spaces::is_internal;
+use caskade_kv::{Stamped, is_head};
 use serde::{Deserialize, Serialize};
 
 use super::execute::entry;
 use super::primary::{Phase, Primary};
 use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::version::version;
-use crate::kv::{Stamped, is_head};
 
 /// A question about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

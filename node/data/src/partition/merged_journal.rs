@@ -11,12 +11,12 @@ use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, tree_of};
+use caskade_kv::collection::Head;
+use caskade_kv::staging::ends_steps;
+use caskade_kv::{Effect, Share, TransactionId, is_head};
 
 use super::locks::{Held, Locks, Stage, is_journal};
 use super::pages::records_of;
-use crate::kv::collection::Head;
-use crate::kv::staging::ends_steps;
-use crate::kv::{Effect, Share, TransactionId, is_head};
 
 fn share_of(stage: &mut Stage) -> Option<&mut Share> {
     match stage {
@@ -190,7 +190,10 @@ pub(crate) fn take_paged(journal: &mut Record) -> Vec<Record> {
 
 /// Returns a journal with one vote for these writes.
 #[cfg(test)]
-pub(crate) fn journal_with_vote(partition: crate::id::Partition, writes: Vec<(Bytes, Effect)>) -> Record {
+pub(crate) fn journal_with_vote(
+    partition: caskade_base::id::Partition,
+    writes: Vec<(Bytes, Effect)>,
+) -> Record {
     let mut locks = Locks::default();
     let share = Share { writes, events: Vec::new() };
     locks.hold(TransactionId(1), Vec::new(), Stage::Voted { decider: 0, share }, 0);
@@ -200,9 +203,9 @@ pub(crate) fn journal_with_vote(partition: crate::id::Partition, writes: Vec<(By
 #[cfg(test)]
 mod tests {
     use caskade_engine::spaces::anchor_key;
+    use caskade_kv::collection::{Kind, Paging};
 
     use super::*;
-    use crate::kv::collection::{Kind, Paging};
 
     #[test]
     fn only_the_shares_of_changed_keys_are_dropped() {

@@ -2,7 +2,7 @@
 //!
 //! Invariants: a machine reads no clock, does no I/O, takes no lock and knows neither the engine nor the
 //! network. Times are arguments; where the time decides nothing, an event carries none. A machine's
-//! fields are private: only its methods, named by the protocol, change them. `crate::data` holds the
+//! fields are private: only its methods, named by the protocol, change them. `crate` holds the
 //! locks, the links and the engine. It passes each event on under the partition's lock and performs the
 //! actions in their order before it unlocks.
 //!

@@ -13,10 +13,13 @@
 //! any other origin of the partition does.
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::Record;
 use caskade_engine::replicated::position_of;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, is_internal, origin_key};
+use caskade_kv::{Action, Effect, TransactionId};
 
 use super::execute::{Waiter, record};
 use super::locks::is_journal;
@@ -25,9 +28,6 @@ use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings};
 use super::transaction::{BATCH_BYTES_MAX, batch_bytes};
 use super::version::version;
-use crate::id::Partition;
-use crate::kv::{Action, Effect, TransactionId};
-use crate::mutation::{Mutation, planted};
 
 /// Number of the origins in each further write, if they do not fit beside their records.
 const ORIGINS_PER_WRITE: usize = 64 << 10;

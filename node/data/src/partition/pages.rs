@@ -8,9 +8,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, TreeId, anchor_key, is_internal, page_key, space_of, tree_of};
+use caskade_kv::collection::{Anchor, Head, Paging, Patch, Patched, Stage, pages_near, patch};
+use caskade_kv::{
+    ActionError, Entry, Failure, NewEntry, Outcome, PageRequest, Share, Step, Transaction, TransactionId,
+    is_head,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::execute::{Decided, Stopped, Waiter, record, reserved};
@@ -18,12 +24,6 @@ use super::need::Need;
 use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings};
 use super::transaction::{OUTCOME_BYTES_MAX, TOO_MUCH, check_write, refused};
-use crate::id::Partition;
-use crate::kv::collection::{Anchor, Head, Paging, Patch, Patched, Stage, pages_near, patch};
-use crate::kv::{
-    ActionError, Entry, Failure, NewEntry, Outcome, PageRequest, Share, Step, Transaction, TransactionId,
-    is_head,
-};
 
 /// Upper bound of the bytes of the neighbours of a page that one request reads.
 const NEAR_BYTES_MAX: u64 = 16 << 20;

@@ -13,6 +13,8 @@ mod overdue;
 
 use std::collections::VecDeque;
 
+use caskade_base::id::{NodeId, Term};
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::Record;
 use caskade_engine::replicated::prefetch_to_write;
 use caskade_engine::spaces::{Space, space_of};
@@ -28,8 +30,6 @@ use super::locks::Locks;
 use super::pending::{FILTERED_WRITES, KeyFilter, Pending, Records, records_bytes};
 use super::recovery::{Next, Recovery, RecoveryStep, StepFailure};
 use super::version::version;
-use crate::id::{NodeId, Term};
-use crate::mutation::{Mutation, planted};
 
 /// Pause before a hand-over is proposed again: the proposal may have been lost.
 const HAND_OVER_PAUSE_MS: u64 = 1_000;

@@ -5,22 +5,22 @@
 //! expired. The elements of a pop are in their collection, in a receipt, or confirmed by the entry node.
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_internal, is_receipt};
+use caskade_kv::collection::name_of;
+use caskade_kv::{
+    Call, Effect, Entry, Failure, Once, Operation, Outcome, Purpose, RETURN_FUNCTION, Reply, SHORT_COST_MAX,
+    Step, Transaction,
+};
 use serde::{Deserialize, Serialize};
 
 use super::execute::{Decided, Stopped, Waiter, record, reserved, unconfirmed};
 use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings};
 use super::transaction::{BATCH_BYTES_MAX, SENT_BYTES_MAX, TOO_MUCH, batch_bytes, refused};
-use crate::id::Partition;
-use crate::kv::collection::name_of;
-use crate::kv::{
-    Call, Effect, Entry, Failure, Once, Operation, Outcome, Purpose, RETURN_FUNCTION, Reply, SHORT_COST_MAX,
-    Step, Transaction,
-};
-use crate::mutation::{Mutation, planted};
 
 /// Version of a receipt's layout: this byte, then a [`Receipt`] in bincode.
 const LAYOUT: u8 = 1;

@@ -7,8 +7,9 @@
 //! Invariants: one step runs at a time. A step that failed is repeated after a pause, until a committed state
 //! ends the term.
 
+use caskade_base::id::NodeId;
+
 use super::follower::Follower;
-use crate::id::NodeId;
 
 /// Pause before a step is repeated that failed.
 const RETRY_PAUSE_MS: u64 = 200;

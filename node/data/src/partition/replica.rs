@@ -6,11 +6,12 @@
 //! assignment: they belong to an earlier or later copy of this partition, and acknowledgements of them would
 //! be counted for this one (R16).
 
+use caskade_base::id::{Epoch, NodeId, Term};
+use caskade_base::mutation::{Mutation, planted};
+
 use super::action::{self, ReplicaAction};
 use super::event::{Appends, Frame, Rejection, ReplicaEvent};
 use super::follower::Place;
-use crate::id::{Epoch, NodeId, Term};
-use crate::mutation::{Mutation, planted};
 
 /// The replica's side of one partition under one term. `A` is the handle of a local append, `R` a peer's call
 /// that waits for its reply.

@@ -4,8 +4,11 @@
 //! reserve lasts. A share is prepared only while this node has room to apply it, because its transaction may
 //! be acknowledged before that write (rule R14).
 
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::Record;
 use caskade_engine::spaces::{is_internal, is_receipt};
+use caskade_kv::collection::shrinks;
+use caskade_kv::{Action, NewEntry, Share};
 
 use super::execute::{Stopped, Waiter, entry};
 use super::need::{KeptRoom, Need};
@@ -14,9 +17,6 @@ use super::pending::records_bytes;
 use super::primary::Primary;
 use super::surroundings::{Surroundings, Unknown};
 use super::two_phase::write_bytes;
-use crate::kv::collection::shrinks;
-use crate::kv::{Action, NewEntry, Share};
-use crate::mutation::{Mutation, planted};
 
 /// Upper bound of the bytes of a write that needs [`Need::Little`].
 const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;

@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caskade_base::id::Partition;
 use caskade_engine::Record;
 use caskade_engine::slots::all_partitions;
 
 use super::execute::record;
 use super::journal::{slot_keys, with_slots_inline};
 use super::locks::{Locks, Stage, journal_key};
-use crate::id::Partition;
 
 /// The writes of a transaction in one partition that are not applied.
 #[derive(Debug)]
@@ -88,8 +88,9 @@ fn outcome(stages: &Stages, is_complete: impl Fn(Partition) -> bool) -> Option<b
 
 #[cfg(test)]
 mod tests {
+    use caskade_kv::Share;
+
     use super::*;
-    use crate::kv::Share;
 
     #[test]
     fn transaction_is_dropped_only_if_a_complete_partition_lacks_it() {

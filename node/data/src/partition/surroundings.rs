@@ -1,12 +1,12 @@
 //! Gives a primary that executes a request access to its node's store, lease, clocks and limits.
 
 use caskade_engine::Record;
+use caskade_kv::collection::InnerPages;
+use caskade_kv::{Action, EventClasses, Failure, Functions, Outcome};
 
 use super::capacity::Gate;
 use super::need::{KeptRoom, Need};
 use super::primary::Primary;
-use crate::kv::collection::InnerPages;
-use crate::kv::{Action, EventClasses, Failure, Functions, Outcome};
 
 /// The node around a partition, as an execution sees it under the partition's lock: the store in a node, a
 /// map in a test.
@@ -39,7 +39,7 @@ pub(crate) trait Surroundings {
     }
 
     /// Returns the meter of the execution's memory, if it has to ask for that.
-    fn meter(&self) -> Option<std::sync::Arc<dyn crate::kv::DraftMeter>> {
+    fn meter(&self) -> Option<std::sync::Arc<dyn caskade_kv::DraftMeter>> {
         None
     }
 
@@ -83,7 +83,7 @@ pub(crate) trait Surroundings {
 
     /// Returns whether a copy that is not merged yet may have a transaction which the primary of this term
     /// does not know.
-    fn is_denial_early(&self, _id: crate::kv::TransactionId, _term: crate::id::Term) -> bool {
+    fn is_denial_early(&self, _id: caskade_kv::TransactionId, _term: caskade_base::id::Term) -> bool {
         false
     }
 
@@ -153,7 +153,7 @@ pub(crate) struct Conditions {
     /// Cluster time, in milliseconds since 1970.
     pub(crate) cluster_ms: u64,
     /// Distance of Unix time from it.
-    pub(crate) correction: crate::kv::Correction,
+    pub(crate) correction: caskade_kv::Correction,
     /// Upper bound of the pending writes of the partition.
     pub(crate) pending_max: usize,
     /// Upper bound of the bytes of a computed value.

@@ -12,9 +12,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::Record;
 use caskade_engine::replicated::position_of;
 use caskade_engine::spaces::{TreeId, anchor_key, page_key, tree_of};
+use caskade_kv::collection::{Anchor, Head, Pointer, Scrap, Stage};
+use caskade_kv::{Entry, Outcome, is_head};
 
 use super::execute::{Waiter, entry};
 use super::need::Need;
@@ -23,10 +27,6 @@ use super::primary::{Phase, Primary};
 use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::transaction::RECORDS_MAX;
 use super::version::SEQUENCE_MAX;
-use crate::id::Partition;
-use crate::kv::collection::{Anchor, Head, Pointer, Scrap, Stage};
-use crate::kv::{Entry, Outcome, is_head};
-use crate::mutation::{Mutation, planted};
 
 /// Number of records after which a write of the sweeper removes no further page.
 const SWEPT_RECORDS_MAX: usize = 512;

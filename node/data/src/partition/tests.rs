@@ -13,12 +13,12 @@ use std::error::Error;
 use std::path::Path;
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
 use caskade_engine::Record;
 use caskade_engine::slots::is_reserved;
 use goldenscript::{ArgumentConsumer, Runner};
 
 use super::{Rejection, journal_key};
-use crate::id::NodeId;
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
 

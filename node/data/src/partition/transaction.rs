@@ -8,20 +8,20 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, is_internal};
+use caskade_kv::collection::Head;
+use caskade_kv::{
+    Action, Concluded, Draft, Entry, Event, Failure, KEYS_MAX, NewEntry, Newest, Operation, STEPS_MAX, Step,
+    Transaction, beyond_limit, is_head,
+};
 
 use super::execute::{Decided, Stopped, Waiter, entry, needs_no_state, record, reserved};
 use super::pending::{Records, records_bytes};
 use super::primary::{Phase, Primary};
 use super::surroundings::{Conditions, Surroundings};
-use crate::id::Partition;
-use crate::kv::collection::Head;
-use crate::kv::{
-    Action, Concluded, Draft, Entry, Event, Failure, KEYS_MAX, NewEntry, Newest, Operation, STEPS_MAX, Step,
-    Transaction, beyond_limit, is_head,
-};
 
 /// Upper bound of the bytes of values that one transaction reads: they are in memory at the same time.
 pub(crate) const READ_BYTES_MAX: usize = 256 << 20;
@@ -260,8 +260,9 @@ pub(crate) fn batch_bytes(record: &Record) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use caskade_kv::Step;
+
     use super::*;
-    use crate::kv::Step;
 
     fn transaction(keys: &[&'static str]) -> Transaction {
         let pairs = keys.iter().map(|key| (Bytes::from(*key), Bytes::from("v"))).collect();

@@ -11,9 +11,15 @@
 //! its keys. The decider answers "not committed" only if the transaction can no longer be committed.
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
 use caskade_engine::spaces::is_internal;
+use caskade_kv::{
+    Action, Effect, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase, beyond_limit,
+    is_head, sized,
+};
 
 use super::execute::{Decided, Stopped, Waiter, record, unconfirmed};
 use super::locks::{Held, Stage, UNFINISHED_MS, journal_key};
@@ -24,12 +30,6 @@ use super::transaction::{
     BATCH_BYTES_MAX, BATCH_RECORD_OVERHEAD, RECORDS_MAX, SENT_BYTES_MAX, TOO_LARGE, check_value, refused,
 };
 use super::version::{SEQUENCE_MAX, version};
-use crate::id::Partition;
-use crate::kv::{
-    Action, Effect, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase, beyond_limit,
-    is_head, sized,
-};
-use crate::mutation::{Mutation, planted};
 
 /// Time for which keys stay locked before their share is prepared.
 pub(super) const LOCK_MS: u64 = 2_000;

@@ -5,11 +5,10 @@
 //! | term (24) | sequence (40)         |
 //! ```
 
+use caskade_base::id::Term;
+use caskade_cluster::state::terms::TERM_MAX;
 use caskade_engine::replicated::position_of;
 use caskade_engine::spaces::is_internal;
-
-use crate::cluster::terms::TERM_MAX;
-use crate::id::Term;
 
 /// Bits of a version that hold the sequence.
 const SEQUENCE_BITS: u32 = 40;

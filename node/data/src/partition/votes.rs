@@ -8,7 +8,10 @@
 //! at the request of an entry node that has not replied.
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::replicated::Urgency;
+use caskade_kv::{Outcome, Share, TransactionId};
 
 use super::execute::{Decided, Stopped, Waiter};
 use super::locks::{Held, Stage};
@@ -16,9 +19,6 @@ use super::pending::Records;
 use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings};
 use super::version::version;
-use crate::id::Partition;
-use crate::kv::{Outcome, Share, TransactionId};
-use crate::mutation::{Mutation, planted};
 
 /// The condition for a transaction's reply. Each vote answers one as its number, and the highest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::id::NodeId;
-use crate::kv::{Wait, Wanted};
+use caskade_base::id::NodeId;
+use caskade_kv::{Wait, Wanted};
 
 /// Pause after which an entry node reports a line again.
 pub(crate) const RENEWAL_MS: u64 = 1_000;
@@ -100,8 +99,9 @@ impl<R> Waiters<R> {
 
 #[cfg(test)]
 mod tests {
+    use caskade_kv::collection::Kind;
+
     use super::*;
-    use crate::kv::collection::Kind;
 
     fn report(waiters: &mut Waiters<u8>, node: u8, wanted: Wanted, since_ms: Option<u64>) -> Vec<u8> {
         let wait = Wait { key: "k".into(), wanted, seen: Some(1), since_ms };

@@ -3,13 +3,13 @@
 //! Invariants: a write of the present generation always stays. Among the records of merged copies, the newest
 //! one wins, so neither their order nor a repeated merge changes the result.
 
+use caskade_base::id::Term;
+use caskade_cluster::state::OlderGeneration;
 use caskade_engine::Record;
+use caskade_kv::collection::Head;
+use caskade_kv::is_head;
 
 use super::ids::{KeyPosition, ListedRecord, RecordVersion, versions_at};
-use crate::cluster::state::OlderGeneration;
-use crate::id::Term;
-use crate::kv::collection::Head;
-use crate::kv::is_head;
 use crate::partition::{Origin, SEQUENCE_MAX, version};
 
 /// Decision on a record of an older generation.

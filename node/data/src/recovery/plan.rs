@@ -5,10 +5,11 @@
 
 use std::cmp::Reverse;
 
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::state::absence::TermStart;
+
 use super::ids::{KeyPosition, ListedRecord, RecordVersion, versions_at};
 use super::strays::{Evidence, StrayReversal, WaitReason, start_without};
-use crate::cluster::absence::TermStart;
-use crate::mutation::{Mutation, planted};
 
 /// A record that this node's copy lacks, or has in an older version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

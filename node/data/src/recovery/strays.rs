@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
+use caskade_base::mutation::{Mutation, planted};
+use caskade_cluster::state::absence::TermStart;
 use caskade_engine::Record;
 
 use super::ids::{KeyPosition, ListedRecord, RecordVersion};
-use crate::cluster::absence::TermStart;
-use crate::mutation::{Mutation, planted};
 use crate::partition::{DataBug, first_reversal, reversal_version, version};
 
 /// The ground on which a recovery trusts the records that strays have replaced.

@@ -2,14 +2,14 @@
 //!
 //! Invariant: a copy can return to the state with which any later primary begins, if it has had that state.
 
+use caskade_base::id::{NodeId, Partition};
+use caskade_cluster::state::absence::{Absences, TermStart};
+use caskade_cluster::state::reassembly::Reassembly;
+use caskade_cluster::state::{ClusterState, Tail};
 use caskade_engine::kept_states::KeptStates;
 
 use super::ids::RecordVersion;
 use super::strays::WaitReason;
-use crate::cluster::absence::{Absences, TermStart};
-use crate::cluster::reassembly::Reassembly;
-use crate::cluster::state::{ClusterState, Tail};
-use crate::id::{NodeId, Partition};
 use crate::partition::{DataBug, first_reversal, term_of, version};
 
 /// Returns the tail of a new primary whose newest record is `stored`. Up to `horizon` it may have dropped

@@ -3,12 +3,12 @@
 //! A store holds a prefix of the writes that its copy has received while it was in-sync, also after a power
 //! failure. Invariant: each record that arrives later has a higher version than this prefix.
 
+use caskade_base::id::{NodeId, Partition};
+use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::absence::Absences;
 use caskade_engine::kept_states::KeptStates;
 
 use super::ids::RecordVersion;
-use crate::cluster::absence::Absences;
-use crate::cluster::state::ClusterState;
-use crate::id::{NodeId, Partition};
 use crate::partition::DataBug;
 
 /// The last state of a copy without a gap.

@@ -5,11 +5,11 @@
 
 use std::sync::LazyLock;
 
+use caskade_api::sorting::IndexSort;
 pub use caskade_commands::keys::KeyAccess;
 use caskade_commands::{Spec, acl, flags};
 
 use super::categories::Categories;
-use crate::api::sorting::IndexSort;
 use crate::rows;
 
 /// The rows of all commands and subcommands, sorted by name.

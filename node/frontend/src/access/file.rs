@@ -10,10 +10,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use caskade_api::saved;
+use caskade_base::durable;
 
 use super::rules::{self, RulesError};
 use super::user::{User, user_name};
-use crate::durable;
 
 /// Longest file that is read or written, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;

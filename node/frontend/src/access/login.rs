@@ -7,12 +7,12 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use caskade_api::password::Secret;
+use caskade_base::supervise::contained_call;
 
 use super::account::{Account, Session};
 use super::log::Reason;
 use super::throttle::Guess;
 use super::{Access, DEFAULT};
-use crate::supervise::contained_call;
 
 /// Longest password, in bytes; a longer one counts as wrong.
 const PASSWORD_BYTES_MAX: usize = 64 * 1024;
@@ -108,7 +108,7 @@ impl Access {
         // A name that no user has may be a password: clients swap the two.
         let user = self.user(&login.user).map_or_else(|| NO_SUCH_USER.to_owned(), |user| user.name.clone());
         tracing::debug!(peer = %login.peer, %user, "log-in failed");
-        let (command, now_ms) = (login.command.as_bytes(), crate::clock::wall_ms());
+        let (command, now_ms) = (login.command.as_bytes(), caskade_base::clock::wall_ms());
         self.log.lock().add(Reason::Auth, command, &user, login.client, now_ms);
         self.throttle.lock().failed(login.peer, guess, Instant::now())
     }

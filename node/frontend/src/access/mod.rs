@@ -43,11 +43,12 @@ pub(crate) use self::rules::are_rules;
 pub use self::rules::{RuleError, RulesError};
 pub use self::user::{DEFAULT, Refused, Selector, User};
 
+use caskade_base::channels::Topic;
+
 use self::default_user::Origins;
 use self::log::Log;
 use self::throttle::Throttle;
 use self::user::user_name;
-use crate::channels::Topic;
 
 /// Maximum number of users.
 const USERS_MAX: usize = 10_000;
@@ -231,7 +232,7 @@ impl Access {
             Refused::Channel(channel) => (Reason::Channel, channel.as_slice(), &self.counters.channel),
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        self.log.lock().add(reason, object, &user.name, client(), crate::clock::wall_ms());
+        self.log.lock().add(reason, object, &user.name, client(), caskade_base::clock::wall_ms());
         Denied::of(refused, &user.name, asked)
     }
 

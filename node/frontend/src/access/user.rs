@@ -6,12 +6,12 @@
 
 mod any_key;
 
+use caskade_api::glob;
 use caskade_api::password::Secret;
+use caskade_base::channels::Topic;
 
 use super::catalogue::{Asked, KeyAccess};
 use super::categories::Categories;
-use crate::channels::Topic;
-use crate::glob;
 
 /// Name of the user that a connection has before it logs in.
 pub const DEFAULT: &str = "default";

@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use caskade_base::host::instant;
 use mlua::{Lua, Value};
 use parking_lot::Mutex;
 
 use super::json_settings::JsonSettings;
 use super::{Commands, Reply};
-use crate::host::instant;
 
 /// Name of a script in the texts of errors.
 pub(super) const SCRIPT: &str = "user_script";

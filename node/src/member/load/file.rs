@@ -69,9 +69,10 @@ impl LoadFile {
 
 #[cfg(test)]
 mod tests {
+    use caskade_frontend::stats::Snapshot;
+
     use super::super::{Load, MINUTES_MAX, SECONDS_MAX};
     use super::*;
-    use crate::frontend::stats::Snapshot;
 
     const START_MS: u64 = 1_700_000_000_000;
 

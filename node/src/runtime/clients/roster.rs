@@ -6,12 +6,12 @@
 
 use std::net::IpAddr;
 
+use caskade_base::databases::Numbering;
+use caskade_base::documents::DocumentName;
+use caskade_cluster::state::{ClusterState, Member, ProtocolVersion};
 use caskade_engine::spaces::home_of;
+use caskade_frontend::node::masters::{Candidate, Candidates, Fitness};
 
-use crate::cluster::state::{ClusterState, Member, ProtocolVersion};
-use crate::databases::Numbering;
-use crate::documents::DocumentName;
-use crate::frontend::node::masters::{Candidate, Candidates, Fitness};
 use crate::runtime::Node;
 
 /// First version of the peer protocol whose nodes name a common master. Older ones name themselves.

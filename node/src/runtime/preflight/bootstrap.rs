@@ -6,19 +6,19 @@
 use std::time::Duration;
 
 use caskade_api::doctor::Severity;
+use caskade_base::id::ClusterId;
+use caskade_base::identity::ClusterSecret;
+use caskade_cluster::net::{Network, socket_addrs};
+use caskade_config::Settings;
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
 
 use super::local::Local;
 use super::obstacle::{Fix, Obstacle};
 use super::ports::Port;
-use crate::config::Settings;
-use crate::id::ClusterId;
-use crate::identity::ClusterSecret;
 use crate::member::client_port::{self, ClientPort};
 use crate::member::join::{self, Introduction, JoinError};
 use crate::member::{rejoin_as_new, store};
-use crate::net::{Network, socket_addrs};
 use crate::runtime::secret::user_file;
 use crate::runtime::wiring::temporary_network;
 

@@ -5,12 +5,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use caskade_api::STORE_FOLDER;
+use caskade_cluster::topology::is_of_newer_release;
+use caskade_config::Settings;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::obstacle::{Fix, Obstacle};
-use crate::config::Settings;
 use crate::coordinator::supported_versions;
-use crate::topology::is_of_newer_release;
 
 /// The file that the engine locks while the store is open. It holds the id of that process.
 const LOCK_FILE: &str = "lock";

@@ -1,10 +1,11 @@
 //! The checks before a start that need no other node: ports, data directory, and the files of the settings.
 
+use caskade_base::identity::ClusterSecret;
+use caskade_config::Settings;
+use caskade_frontend::security::Security;
+
 use super::obstacle::{Fix, Obstacle};
 use super::{directory, ports};
-use crate::config::Settings;
-use crate::frontend::security::Security;
-use crate::identity::ClusterSecret;
 
 /// Result of the first checks. After them a node can answer health checks, while its disk may be slow.
 pub(crate) struct Preflight {

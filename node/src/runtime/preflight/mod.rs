@@ -18,11 +18,12 @@ use caskade_api::doctor::Finding;
 use self::bootstrap::Survey;
 use self::local::Local;
 pub(crate) use self::local::Preflight;
+use caskade_base::identity::ClusterSecret;
+use caskade_config::{CommandLine, Problem, Settings};
+
 use self::obstacle::{Fix, Obstacle};
 use self::proposal::Proposal;
 use super::secret::{self, WITHOUT_HOME};
-use crate::config::{CommandLine, Problem, Settings};
-use crate::identity::ClusterSecret;
 use crate::member::original::forbidding_note;
 
 /// Returns the obstacles that this machine shows, without a connection to any node.

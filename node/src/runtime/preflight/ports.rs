@@ -4,10 +4,10 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 
 use caskade_api::doctor::Severity;
+use caskade_cluster::net;
+use caskade_config::Settings;
 
 use super::obstacle::{Fix, Obstacle};
-use crate::config::Settings;
-use crate::net;
 
 /// Distance between the ports of two nodes on one machine, as in the playground: 7900, 7910, 7920.
 const PORT_STEP: u16 = 10;

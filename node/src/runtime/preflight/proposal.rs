@@ -8,12 +8,12 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use caskade_api::advice::peer_address_among;
+use caskade_config::{CommandLine, ReachedAt, Settings};
 
 use super::bootstrap::{self, Meant, Survey};
 use super::directory;
 use super::obstacle::{Fix, Obstacle};
 use super::ports::{self, Port};
-use crate::config::{CommandLine, ReachedAt, Settings};
 
 /// Stands for a peer address that only the user knows. The settings reject it.
 const UNKNOWN_PEER: &str = "HOST:PEER_PORT";

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use caskade_node::cluster::state::ClusterState;
-use caskade_node::id::NodeId;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ClusterState;
 use rand::RngExt;
 
 use super::ModelLog;

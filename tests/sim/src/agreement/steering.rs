@@ -1,7 +1,7 @@
 //! Lets a scene act at the commit of a state, and keep states from a node.
 
-use caskade_node::cluster::state::ClusterState;
-use caskade_node::id::NodeId;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ClusterState;
 
 use super::ModelLog;
 

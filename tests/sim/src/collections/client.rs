@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_commands::testing::Store;
 use caskade_engine::spaces::{Space, TreeId, space_of, tree_of};
-use caskade_node::kv::collection::Kind;
-use caskade_node::kv::{
+use caskade_kv::collection::Kind;
+use caskade_kv::{
     Action, Answer, Correction, Entry, Failure, NewEntry, Operation, Outcome, PageRequest, Step, Transaction,
 };
 use futures::future::join_all;
@@ -343,5 +343,5 @@ async fn patch<F: Future<Output = Answer>>(
 }
 
 fn impossible() -> Failure {
-    Failure::Action(caskade_node::kv::ActionError::Impossible)
+    Failure::Action(caskade_kv::ActionError::Impossible)
 }

@@ -2,8 +2,8 @@
 //! replies. Elements are numbers, so that one model serves all types.
 
 use bytes::Bytes;
-use caskade_node::kv::collection::Kind;
-use caskade_node::kv::{
+use caskade_kv::collection::Kind;
+use caskade_kv::{
     Action, Condition, Deadline, Entry, ExpireCondition, ExpiryPolicy, Fresh, Operation, Outcome, Reply,
     Step, Tuning,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use caskade_node::kv::collection::Kind;
+use caskade_kv::collection::Kind;
 
 use super::command::{Command, Element, KEYS, Seen, WORD_LEN};
 

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use caskade_node::kv::collection::Kind;
+use caskade_kv::collection::Kind;
 
 use super::command::{Command, Seen};
 use super::model::Model;

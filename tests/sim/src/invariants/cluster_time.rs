@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use caskade_node::cluster::time::SLEW_PPM_MAX;
+use caskade_cluster::state::time::SLEW_PPM_MAX;
 
 use super::Watch;
 use crate::history::WRONG_MS;

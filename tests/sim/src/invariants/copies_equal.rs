@@ -1,7 +1,7 @@
 //! After healing, all copies of a partition are equal.
 
+use caskade_cluster::state::ReplicaRole;
 use caskade_engine::slots::all_partitions;
-use caskade_node::cluster::state::ReplicaRole;
 
 use super::Healed;
 use crate::world::World;

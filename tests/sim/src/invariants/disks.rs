@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caskade_base::id::Partition;
 use caskade_engine::slots::all_partitions;
-use caskade_node::id::Partition;
 
 use super::Watch;
 use crate::machine::virtual_us;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use caskade_node::id::{Epoch, Incarnation, NodeId, Term};
+use caskade_base::id::{Epoch, Incarnation, NodeId, Term};
 
 use super::Watch;
 use crate::world::World;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use caskade_node::cluster::state::{ClusterState, ReplicaRole};
-use caskade_node::id::{NodeId, Partition};
+use caskade_base::id::{NodeId, Partition};
+use caskade_cluster::state::{ClusterState, ReplicaRole};
 
 use super::Watch;
 use crate::world::{Process, World};

@@ -1,7 +1,7 @@
 //! The copies of a partition are on distinct nodes, and the first of them is in-sync: the last in-sync one is
 //! never given up.
 
-use caskade_node::cluster::state::{ClusterState, ReplicaRole};
+use caskade_cluster::state::{ClusterState, ReplicaRole};
 
 use super::Watch;
 use crate::world::World;

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::id::NodeId;
 use caskade_engine::slots::partition_of;
-use caskade_node::id::NodeId;
-use caskade_node::kv::{Action, Operation};
+use caskade_kv::{Action, Operation};
 
 use super::Watch;
 use crate::machine::virtual_us;

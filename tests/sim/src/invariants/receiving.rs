@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use caskade_node::cluster::state::{ClusterState, PartitionState, ReplicaRole};
-use caskade_node::id::{NodeId, Partition};
+use caskade_base::id::{NodeId, Partition};
+use caskade_cluster::state::{ClusterState, PartitionState, ReplicaRole};
 
 use super::Watch;
 use crate::world::World;

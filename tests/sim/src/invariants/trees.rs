@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use caskade_cluster::state::ClusterState;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, partition_of};
 use caskade_engine::spaces::{anchor_key, page_key, tree_of};
 use caskade_engine::{Record, Version};
-use caskade_node::cluster::state::ClusterState;
-use caskade_node::kv::collection::{Anchor, Collection, Head, PAGE_BYTES, PageWalk, Source, Stage};
-use caskade_node::kv::{NewEntry, Stop, is_head, paged};
+use caskade_kv::collection::{Anchor, Collection, Head, PAGE_BYTES, PageWalk, Source, Stage};
+use caskade_kv::{NewEntry, Stop, is_head, paged};
 
 use super::Watch;
 use crate::together::in_first_database;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use caskade_node::id::NodeId;
-use caskade_node::net::Silence;
+use caskade_base::id::NodeId;
+use caskade_cluster::net::Silence;
 use tokio::time::Instant;
 
 use super::{SimNetwork, State, ordered};

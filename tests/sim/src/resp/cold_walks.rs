@@ -11,11 +11,11 @@ mod walks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use caskade_api::backlog::Job;
+use caskade_config::Settings;
 use caskade_engine::options::Index;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::Space;
-use caskade_node::api::backlog::Job;
-use caskade_node::config::Settings;
 use futures::future::LocalBoxFuture;
 use rand::rngs::StdRng;
 use tempfile::TempDir;

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_node::exchange::{self, Ticket};
-use caskade_node::kv::{Action, Condition, ExpiryPolicy, Operation, Outcome};
+use caskade_base::exchange::{self, Ticket};
+use caskade_kv::{Action, Condition, ExpiryPolicy, Operation, Outcome};
 use futures::future::{try_join, try_join_all, try_join3};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;

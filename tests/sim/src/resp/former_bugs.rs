@@ -20,11 +20,11 @@ mod standby;
 mod two_disks;
 mod weak_sync;
 
-use caskade_node::cluster::bugs::ClusterBug;
-use caskade_node::data::DataBug;
-use caskade_node::frontend::bugs::FrontEndBug;
+use caskade_base::mutation::Mutation;
+use caskade_cluster::state::bugs::ClusterBug;
+use caskade_data::DataBug;
+use caskade_frontend::bugs::FrontEndBug;
 use caskade_node::member::MemberBug;
-use caskade_node::mutation::Mutation;
 use caskade_transfer::bugs::TransferBug;
 use futures::future::LocalBoxFuture;
 use rand::rngs::StdRng;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_node::api::pressure::MemoryState;
+use caskade_api::pressure::MemoryState;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_node::api::databases::Databases;
-use caskade_node::documents::DocumentName;
+use caskade_api::databases::Databases;
+use caskade_base::documents::DocumentName;
 use futures::future::{try_join, try_join_all, try_join3, try_join4};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;

@@ -10,8 +10,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_api::databases::Databases;
 use caskade_engine::spaces::home_of;
-use caskade_node::api::databases::Databases;
 use futures::future::{join_all, join4};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_api::backlog::Job;
+use caskade_base::id::NodeId;
+use caskade_config::Settings;
 use caskade_engine::SyncPolicy;
 use caskade_engine::slots::partition_of;
-use caskade_node::api::backlog::Job;
-use caskade_node::config::Settings;
-use caskade_node::id::NodeId;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;

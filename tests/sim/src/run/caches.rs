@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use caskade_config::Settings;
 use caskade_engine::SyncPolicy;
-use caskade_node::config::Settings;
 use futures::future::try_join;
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use caskade_base::disk::Mark;
+use caskade_config::Settings;
 use caskade_engine::SyncPolicy;
-use caskade_node::config::Settings;
-use caskade_node::disk::Mark;
-use caskade_node::kv::use_small_sizes;
+use caskade_kv::use_small_sizes;
 use futures::future::try_join;
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::exchange::{self, Ticket};
+use caskade_data::{Listing, Plane};
 use caskade_engine::SyncPolicy;
-use caskade_node::data::{Listing, Plane};
-use caskade_node::exchange::{self, Ticket};
-use caskade_node::kv::{Action, Condition, ExpiryPolicy, Failure, Operation, Step, Transaction};
+use caskade_kv::{Action, Condition, ExpiryPolicy, Failure, Operation, Step, Transaction};
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -23,11 +23,10 @@ use super::{FINAL_TRIES, FORM_MAX, Failed, HEAL_MAX, Report, apply_faults, wait_
 use crate::clients::partitions;
 use crate::faults::{Attack, Profile};
 use crate::feed::{Followed, Readers};
-use crate::invariants;
 use crate::schedule::draw;
-use crate::together;
 use crate::walks::ask;
 use crate::world::{Shape, World};
+use crate::{invariants, together};
 
 /// Time after its failure in which a flush may still remove keys.
 const LATE: Duration = Duration::from_secs(30);

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_cluster::state::{Cause, Change, Loss};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::{Space, is_origin};
-use caskade_node::cluster::state::{Cause, Change, Loss};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_cluster::state::ClusterState;
 use caskade_engine::SyncPolicy;
 use caskade_engine::testing::FaultyFileSystem;
-use caskade_node::cluster::state::ClusterState;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_config::Settings;
 use caskade_engine::SyncPolicy;
-use caskade_node::config::Settings;
 use futures::future::join;
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_api::backlog::Job;
+use caskade_config::Settings;
 use caskade_engine::SyncPolicy;
 use caskade_engine::stats::EngineStats;
-use caskade_node::api::backlog::Job;
-use caskade_node::config::Settings;
 use futures::future::try_join;
 use parking_lot::Mutex;
 use rand::RngExt;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use caskade_base::id::ClusterId;
+use caskade_config::Settings;
 use caskade_engine::SyncPolicy;
-use caskade_node::config::Settings;
-use caskade_node::id::ClusterId;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 

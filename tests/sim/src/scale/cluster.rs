@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ring::{Ring, RingMember};
+use caskade_cluster::state::{ClusterState, MemberStatus};
 use caskade_engine::SyncPolicy;
-use caskade_node::cluster::ring::{Ring, RingMember};
-use caskade_node::cluster::state::{ClusterState, MemberStatus};
-use caskade_node::id::NodeId;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 

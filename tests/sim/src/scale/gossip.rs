@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use caskade_node::net::gossip::{ANNOUNCE_HEARTBEATS, ANNOUNCE_PEERS, MESH_MAX, behaviour};
+use caskade_cluster::net::gossip::{ANNOUNCE_HEARTBEATS, ANNOUNCE_PEERS, MESH_MAX, behaviour};
 use futures::{AsyncRead, AsyncWrite, StreamExt};
 use libp2p::core::Transport;
 use libp2p::core::transport::MemoryTransport;

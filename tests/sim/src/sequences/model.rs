@@ -8,14 +8,14 @@ mod with_records;
 
 use std::collections::{BTreeSet, HashSet};
 
-use caskade_node::cluster::operations::AdminOperation;
-use caskade_node::cluster::started::Started;
-use caskade_node::cluster::state::{
+use caskade_base::id::{ClusterId, Epoch, Incarnation, NodeId, Partition};
+use caskade_cluster::state::operations::AdminOperation;
+use caskade_cluster::state::started::Started;
+use caskade_cluster::state::{
     Announcement, Cause, Change, ClusterState, Loss, PartitionState, PrimaryRef, Replica, ReplicaRef,
     ReplicaRole, StoreCondition, Verdict,
 };
-use caskade_node::id::{ClusterId, Epoch, Incarnation, NodeId, Partition};
-use caskade_node::topology::{choose_voters, may_vote};
+use caskade_cluster::topology::{choose_voters, may_vote};
 
 use super::records::{KeyChange, RecordModel};
 use super::stores::ModelStore;

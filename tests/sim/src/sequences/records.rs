@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _};
 
 use bytes::Bytes;
-use caskade_engine::Record;
-use caskade_node::cluster::absence::TermStart;
-use caskade_node::cluster::state::{OlderGeneration, Tail};
-use caskade_node::id::Term;
-use caskade_node::recovery::{
+use caskade_base::id::Term;
+use caskade_cluster::state::absence::TermStart;
+use caskade_cluster::state::{OlderGeneration, Tail};
+use caskade_data::recovery::{
     Evidence, Inventories, ListedRecord, LocalKey, MergeRule, MergeVerdict, RecordVersion, RecoveryPlan,
     WaitReason, tail_of,
 };
+use caskade_engine::Record;
 
 use super::stores::{KEYS, KeyValues, ModelStore, record};
 

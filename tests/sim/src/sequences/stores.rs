@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use caskade_data::recovery::{FormerLookup, ListedRecord, RecordVersion};
 use caskade_engine::Record;
 use caskade_engine::kept_states::{KeptStates, ReplacedRecord};
 use caskade_engine::replicated::digest_of;
-use caskade_node::recovery::{FormerLookup, ListedRecord, RecordVersion};
 
 /// The names of the keys.
 pub(super) const KEYS: [&[u8]; 2] = [b"a", b"b"];

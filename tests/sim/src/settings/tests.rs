@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use caskade_node::config::SETTINGS;
+use caskade_config::SETTINGS;
 use clap::ValueEnum as _;
 
 use super::*;

@@ -1,8 +1,8 @@
 //! Founds the simulated cluster, with the choices of its seed.
 
-use caskade_node::cluster::operations::AdminOperation;
-use caskade_node::cluster::state::{Change, ClusterState, PrimaryRef, ReplicaRef, ReplicaRole};
-use caskade_node::config::Settings;
+use caskade_cluster::state::operations::AdminOperation;
+use caskade_cluster::state::{Change, ClusterState, PrimaryRef, ReplicaRef, ReplicaRole};
+use caskade_config::Settings;
 use caskade_node::runtime::together_at_founding;
 
 use super::{Shape, World};

@@ -6,8 +6,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_node::host::Host;
-use caskade_node::pool::{Pool, Share};
+use caskade_base::host::Host;
+use caskade_base::pool::{Pool, Share};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};

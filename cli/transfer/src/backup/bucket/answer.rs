@@ -93,10 +93,10 @@ fn text_of(answer: &mut Response<Body>) -> Result<String, ureq::Error> {
 
 /// An object in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) struct Listed {
-    pub(in super::super) bytes: u64,
+pub(in crate::backup) struct Listed {
+    pub(in crate::backup) bytes: u64,
     /// Time since it was written, on the clock of the store.
-    pub(in super::super) age: Duration,
+    pub(in crate::backup) age: Duration,
 }
 
 /// A page of a listing.

@@ -1,11 +1,11 @@
 //! Tests of the bytes of entries and states: those of version 1 are fixed, and version 2 lets the state grow.
 
 use bytes::Bytes;
+use caskade_base::documents::DocumentName;
 use openraft::EntryPayload;
 
 use super::{announcement, found, node};
-use crate::cluster::state::{Announcement, Change, ClusterState, Verdict};
-use crate::documents::DocumentName;
+use crate::state::{Announcement, Change, ClusterState, Verdict};
 use crate::topology::codec;
 use crate::topology::log_file::Record;
 use crate::topology::types::SnapshotMeta;

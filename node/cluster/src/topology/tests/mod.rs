@@ -6,8 +6,9 @@ mod nodes;
 mod store;
 mod voters;
 
-use crate::cluster::state::{Announcement, Change, StoreCondition};
-use crate::id::{ClusterId, NodeId};
+use caskade_base::id::{ClusterId, NodeId};
+
+use crate::state::{Announcement, Change, StoreCondition};
 
 fn node(number: u64) -> NodeId {
     NodeId::from(number)

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::documents::DocumentName;
+use caskade_base::id::NodeId;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{announcement, found, node};
-use crate::cluster::state::{Announcement, Change, Verdict};
-use crate::documents::DocumentName;
-use crate::id::NodeId;
+use crate::state::{Announcement, Change, Verdict};
 use crate::topology::{ProposeError, RaftTransport, Topology, TopologyConfig, TopologyError};
 
 /// The nodes that can be reached.

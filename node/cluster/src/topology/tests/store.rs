@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use caskade_base::supervise::{Part, Supervisor, ThreadGuard};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::vote::leader_id_adv::CommittedLeaderId;
@@ -9,8 +10,7 @@ use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError, V
 use tempfile::TempDir;
 
 use super::{announcement, found, node};
-use crate::cluster::state::{Change, Verdict};
-use crate::supervise::{Part, Supervisor, ThreadGuard};
+use crate::state::{Change, Verdict};
 use crate::topology::error::TopologyError;
 use crate::topology::log_store::LogStore;
 use crate::topology::state_machine::StateMachine;

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use caskade_base::id::NodeId;
+
 use super::{announcement, node};
-use crate::cluster::state::{Member, MemberStatus};
-use crate::id::NodeId;
+use crate::state::{Member, MemberStatus};
 use crate::topology::{Spread, choose_voters, voters_wanted};
 
 /// Returns the members that `words` describes: `1a` is node 1 in zone a, `2b!` is node 2 in zone b, down.

@@ -3,14 +3,14 @@
 //! Invariants: a write that adds nothing always passes. So do the elements that return to their queue (R21),
 //! and a share that is prepared: it was admitted with its vote (R14).
 
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::Record;
 use caskade_engine::spaces::Database;
+use caskade_kv::{Action, NewEntry, Share, TransactionId, TwoPhase, adds_no_elements, is_head};
 use smallvec::SmallVec;
 
 use super::gate::{Denial, Gate};
 use super::usage::{counted_bytes, database_of};
-use crate::kv::{Action, NewEntry, Share, TransactionId, TwoPhase, adds_no_elements, is_head};
-use crate::mutation::{Mutation, planted};
 use crate::partition::execute::{Stopped, Waiter, record};
 use crate::partition::primary::Primary;
 use crate::partition::surroundings::{Conditions, Surroundings, Unknown};

@@ -5,16 +5,16 @@
 //! its database allows it.
 
 use bytes::Bytes;
+use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::replicated::LiveEntry;
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::spaces::Database;
+use caskade_kv::{Effect, Event, Outcome};
 
 use super::gate::Gate;
 use super::recency::{OLDEST, READ, Rank, shifted};
 use super::usage::database_of;
-use crate::id::Partition;
-use crate::kv::{Effect, Event, Outcome};
-use crate::mutation::{Mutation, planted};
 use crate::partition::execute::{Waiter, record};
 use crate::partition::pending::Records;
 use crate::partition::primary::Primary;

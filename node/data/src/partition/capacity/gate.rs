@@ -1,9 +1,8 @@
 //! The limits of the node, as a primary sees them under its lock.
 
+use caskade_api::capacity::Policy;
 use caskade_engine::spaces::Database;
-
-use crate::api::capacity::Policy;
-use crate::kv::Failure;
+use caskade_kv::Failure;
 
 /// Reason why a database cannot grow now.
 #[derive(Debug, PartialEq, Eq)]

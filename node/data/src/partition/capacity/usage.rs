@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::replicated::position_of;
 use caskade_engine::spaces::{Database, Space, space_of};
 use caskade_engine::{Record, Version};
+use caskade_kv::collection::bytes_in_pages;
+use caskade_kv::{Action, Operation, Step, Transaction, TwoPhase, is_head};
 
 use super::recency::{READ, Rank, Ranks, WRITTEN};
-use crate::kv::collection::bytes_in_pages;
-use crate::kv::{Action, Operation, Step, Transaction, TwoPhase, is_head};
-use crate::mutation::{Mutation, planted};
 
 /// Returns the stored database of a key; `None` if the key is internal.
 pub(super) fn database_of(key: &[u8]) -> Option<Database> {

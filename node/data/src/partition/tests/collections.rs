@@ -10,12 +10,12 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, TreeId, page_key, space_of};
-
-use crate::kv::collection::{Head, Kind, PageWalk, Pointer};
-use crate::kv::{
+use caskade_kv::collection::{Head, Kind, PageWalk, Pointer};
+use caskade_kv::{
     Action, Call, Deadline, EventClasses, ExpireCondition, Failure, Functions, NewEntry, Operation, Outcome,
     PageRequest, Reply, Share, Stop, Transaction, TransactionId, Tuning, TwoPhase, View, parse_integer,
 };
+
 use crate::partition::{
     AppendFailure, Conditions, Executed, Need, Primary, PrimaryAction, PrimaryEvent, Surroundings, Swept,
     Unknown, Waiter, journal_key,
@@ -122,7 +122,7 @@ impl Node {
     /// Creates a node on which the list `A` has this many elements.
     fn with_list(elements: i64) -> Self {
         let now = Conditions {
-            correction: crate::kv::Correction::NONE,
+            correction: caskade_kv::Correction::NONE,
             leased: true,
             now_ms: 0,
             cluster_ms: 1,

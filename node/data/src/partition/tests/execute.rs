@@ -9,14 +9,14 @@ use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::receipt_key;
+use caskade_kv::{
+    Action, Condition, Deadline, Effect, Entry, EventClasses, ExpireCondition, ExpiryPolicy, Failure, Newest,
+    Once, Operation, Outcome, Purpose, Share, Step, Transaction, TransactionId, TwoPhase,
+};
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 
 use super::primary::{copies, event, show_action};
 use super::{Fallible, number_or, positional, run_all};
-use crate::kv::{
-    Action, Condition, Deadline, Effect, Entry, EventClasses, ExpireCondition, ExpiryPolicy, Failure, Newest,
-    Once, Operation, Outcome, Purpose, Share, Step, Transaction, TransactionId, TwoPhase,
-};
 use crate::partition::{
     Conditions, Executed, Need, Primary, PrimaryAction, PrimaryEvent, Surroundings, Unknown, Waiter,
     journal_key,
@@ -49,7 +49,7 @@ impl Surroundings for Map {
         1000
     }
 
-    fn functions(&self) -> crate::kv::Functions {
+    fn functions(&self) -> caskade_kv::Functions {
         |_| None
     }
 
@@ -110,7 +110,7 @@ impl Runner for Trace {
             name => {
                 let reply = positional(&mut args, "the waiter")?;
                 let now = Conditions {
-                    correction: crate::kv::Correction::NONE,
+                    correction: caskade_kv::Correction::NONE,
                     leased: args.take_key("lease") != Some("none"),
                     now_ms: number_or(&mut args, "at", 0)?,
                     cluster_ms: number_or(&mut args, "now", 0)?,

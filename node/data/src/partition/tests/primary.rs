@@ -3,13 +3,13 @@
 use std::error::Error;
 use std::fmt::{Display, Write as _};
 
+use caskade_cluster::state::{OlderGeneration, ReplicaRef};
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 
 use super::{
     Fallible, name_of, node, number, number_or, positional, record, rejection, run_all, show_records,
     show_version,
 };
-use crate::cluster::state::{OlderGeneration, ReplicaRef};
 use crate::partition::{
     AppendFailure, AssignedFollower, Place, Primary, PrimaryAction, PrimaryEvent, RecoveryStep, StepFailure,
     version,

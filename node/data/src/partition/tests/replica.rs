@@ -3,12 +3,12 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
+use caskade_base::id::NodeId;
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 
 use super::{
     Fallible, node, number, number_or, positional, record, rejection, run_all, show_records, show_version,
 };
-use crate::id::NodeId;
 use crate::partition::{Appends, Frame, Place, Rejection, ReplicaAction, ReplicaEvent, ReplicaLog, version};
 
 /// A replica of the assignment 7 whose primary is n1.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, stored_key};
-use caskade_node::kv::collection::bytes_in_pages;
+use caskade_kv::collection::bytes_in_pages;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caskade_node::kv::shrink_limits;
+use caskade_kv::shrink_limits;
 use futures::future::try_join_all;
 use tokio::time::sleep;
 

@@ -1,6 +1,6 @@
 //! A scene in which the wall clocks of a running cluster are set.
 
-use caskade_node::config::Settings;
+use caskade_config::Settings;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 

@@ -4,12 +4,12 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_base::id::{ClusterId, NodeId};
+use caskade_cluster::state::ClusterState;
+use caskade_config::Settings;
+use caskade_data::Plane;
 use caskade_engine::slots::partition_of;
 use caskade_engine::{Options, SyncPolicy};
-use caskade_node::cluster::state::ClusterState;
-use caskade_node::config::Settings;
-use caskade_node::data::Plane;
-use caskade_node::id::{ClusterId, NodeId};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout};

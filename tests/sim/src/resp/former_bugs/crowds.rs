@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use caskade_node::config::Settings;
-use caskade_node::data::{Driver, TransactionCounts};
+use caskade_config::Settings;
+use caskade_data::{Driver, TransactionCounts};
 use futures::future::{try_join, try_join_all};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

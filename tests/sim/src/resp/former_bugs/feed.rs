@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU32;
 
+use caskade_config::Settings;
+use caskade_data::ChangesQuery;
 use caskade_engine::slots::partition_of;
-use caskade_node::config::Settings;
-use caskade_node::data::ChangesQuery;
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

@@ -2,10 +2,10 @@
 //! restart or a join must not end the history.
 
 use bytes::Bytes;
+use caskade_cluster::state::ClusterState;
+use caskade_config::Settings;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::slots::{Partition, partition_of};
-use caskade_node::cluster::state::ClusterState;
-use caskade_node::config::Settings;
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use caskade_cluster::state::ClusterState;
+use caskade_config::Settings;
 use caskade_engine::slots::partition_of;
-use caskade_node::cluster::state::ClusterState;
-use caskade_node::config::Settings;
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

@@ -1,7 +1,7 @@
 //! Scenes about the order of a pipeline.
 
-use caskade_node::config::Settings;
-use caskade_node::pool::Share;
+use caskade_base::pool::Share;
+use caskade_config::Settings;
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

@@ -1,9 +1,9 @@
 //! Scenes about copies that replace others: with a weak `sync`, after a give-up, in a plan, and by mistake.
 
+use caskade_cluster::state::{Cause, Change, ClusterState, Loss};
+use caskade_config::Settings;
 use caskade_engine::SyncPolicy;
 use caskade_engine::slots::partition_of;
-use caskade_node::cluster::state::{Cause, Change, ClusterState, Loss};
-use caskade_node::config::Settings;
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use caskade_node::config::Settings;
-use caskade_node::data::Listing;
+use caskade_config::Settings;
+use caskade_data::Listing;
 use rand::rngs::StdRng;
 use tokio::time::timeout;
 

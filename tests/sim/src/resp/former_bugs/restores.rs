@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use caskade_cluster::state::Change;
+use caskade_config::Settings;
 use caskade_engine::SyncPolicy;
 use caskade_engine::slots::partition_of;
-use caskade_node::cluster::state::Change;
-use caskade_node::config::Settings;
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

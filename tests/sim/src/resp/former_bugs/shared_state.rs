@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caskade_node::config::Settings;
+use caskade_config::Settings;
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

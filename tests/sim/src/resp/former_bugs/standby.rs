@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use caskade_client::login::Login;
 use caskade_client::stream::{Stream, Surroundings};
 use caskade_client::target::Target;
-use caskade_node::config::Settings;
+use caskade_config::Settings;
 use caskade_node::member::MemberBug;
 use caskade_transfer::args::StandbyArgs;
 use caskade_transfer::client::Addr;

@@ -1,6 +1,6 @@
 //! Scenes in which the default settings must keep each acknowledged write on two disks of two machines.
 
-use caskade_node::config::Settings;
+use caskade_config::Settings;
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

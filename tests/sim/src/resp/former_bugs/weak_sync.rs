@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use caskade_cluster::state::{Cause, Change, ClusterState, Loss};
 use caskade_engine::slots::partition_of;
 use caskade_engine::testing::FaultyFileSystem;
-use caskade_node::cluster::state::{Cause, Change, ClusterState, Loss};
 use rand::rngs::StdRng;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};

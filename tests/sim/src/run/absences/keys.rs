@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caskade_base::id::{NodeId, Partition};
+use caskade_cluster::state::{MemberStatus, ReplicaRole};
 use caskade_engine::slots::partition_of;
-use caskade_node::cluster::state::{MemberStatus, ReplicaRole};
-use caskade_node::id::{NodeId, Partition};
-use caskade_node::kv::{Action, Operation};
+use caskade_kv::{Action, Operation};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -1,6 +1,6 @@
 //! Compares the spread of the voters with all other choices of as many voters.
 
-use caskade_node::id::NodeId;
+use caskade_base::id::NodeId;
 
 use crate::world::World;
 

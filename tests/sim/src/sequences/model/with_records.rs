@@ -1,9 +1,9 @@
 //! The steps of the nodes that concern [records](crate::sequences::records). Other clusters skip them.
 
-use caskade_node::cluster::absence::TermStart;
-use caskade_node::cluster::reassembly::Reassembly;
-use caskade_node::cluster::state::{Change, Replica, Tail};
-use caskade_node::recovery::{Evidence, RecordVersion, check_unshared_tails, kept_states};
+use caskade_cluster::state::absence::TermStart;
+use caskade_cluster::state::reassembly::Reassembly;
+use caskade_cluster::state::{Change, Replica, Tail};
+use caskade_data::recovery::{Evidence, RecordVersion, check_unshared_tails, kept_states};
 
 use super::{Event, Model, PARTITION, id, number};
 use crate::sequences::records::{KeyChange, WriteGroup};

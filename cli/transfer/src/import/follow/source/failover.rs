@@ -23,7 +23,7 @@ const HELLO_WAIT: Duration = Duration::from_secs(3);
 
 /// The knowledge from the messages of sentinels.
 #[derive(Default)]
-pub(in super::super) struct Hellos {
+pub(in crate::import::follow) struct Hellos {
     /// The time at which the first dump had arrived.
     since: OnceLock<Instant>,
     newest: Mutex<Option<Hello>>,
@@ -40,12 +40,12 @@ struct Hello {
 
 impl Hellos {
     /// Notes that commands arrive from now on.
-    pub(in super::super) fn begin(&self) {
+    pub(in crate::import::follow) fn begin(&self) {
         self.since.get_or_init(Instant::now);
     }
 
     /// Reads a command of the source, if it is such a message.
-    pub(in super::super) fn hear(&self, words: &[Vec<u8>]) {
+    pub(in crate::import::follow) fn hear(&self, words: &[Vec<u8>]) {
         let [name, channel, message] = words else { return };
         if channel != CHANNEL || !name.eq_ignore_ascii_case(b"PUBLISH") {
             return;
@@ -69,7 +69,7 @@ impl Source {
     ///
     /// # Errors
     /// A primary may be deposed, or the source does not answer.
-    pub(in super::super) async fn confirms(&self, primaries: &[Info]) -> anyhow::Result<bool> {
+    pub(in crate::import::follow) async fn confirms(&self, primaries: &[Info]) -> anyhow::Result<bool> {
         if let Some(doubt) = self.any.doubt_of_sentinels().await {
             return Err(unconfirmed(&self.any.primary().await?, doubt));
         }

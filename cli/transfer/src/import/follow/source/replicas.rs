@@ -23,12 +23,12 @@ const REPLICAS_MAX: usize = 1000;
 
 /// The addresses of all replicas that the source has had, as `HOST:PORT`.
 #[derive(Clone)]
-pub(in super::super) struct Replicas(Arc<Mutex<BTreeSet<String>>>);
+pub(in crate::import::follow) struct Replicas(Arc<Mutex<BTreeSet<String>>>);
 
 impl Replicas {
     /// Takes the first look, and starts the task that takes the others. `known`: those of an earlier process.
     /// No replica is watched where sentinels, or the shards of a Redis Cluster, confirm the primary.
-    pub(in super::super) async fn watch(source: &Arc<Source>, known: BTreeSet<String>) -> Self {
+    pub(in crate::import::follow) async fn watch(source: &Arc<Source>, known: BTreeSet<String>) -> Self {
         let replicas = Self(Arc::new(Mutex::new(known)));
         if !source.is_cluster && !source.any.has_sentinels() {
             let mut client = replicas.look(source, None).await;
@@ -74,12 +74,12 @@ impl Replicas {
         left
     }
 
-    pub(in super::super) fn known(&self) -> BTreeSet<String> {
+    pub(in crate::import::follow) fn known(&self) -> BTreeSet<String> {
         self.0.lock().clone()
     }
 
     /// Returns the known replicas that the primary does not have now.
-    pub(in super::super) async fn left(&self, source: &Source) -> anyhow::Result<Vec<String>> {
+    pub(in crate::import::follow) async fn left(&self, source: &Source) -> anyhow::Result<Vec<String>> {
         if self.known().is_empty() {
             return Ok(Vec::new());
         }

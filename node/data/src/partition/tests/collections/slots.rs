@@ -1,7 +1,8 @@
 //! Votes whose shares are stored beside the journal.
 
+use caskade_kv::Effect;
+
 use super::*;
-use crate::kv::Effect;
 use crate::partition::{fit_journal, is_slot, keys_of_shares, records_bytes, with_slots_inline};
 
 const VALUE_BYTES: usize = 2_000;

@@ -1,7 +1,8 @@
 //! A vote that may be acknowledged, at the successor of the primary that gave it.
 
+use caskade_kv::Effect;
+
 use super::*;
-use crate::kv::Effect;
 use crate::partition::take_voted;
 
 /// Returns a new primary whose journal has a vote that removes the list `A`.

@@ -1,0 +1,501 @@
+//! The table of settings: the only place that states name, type, allowed values, default and help of each,
+//! and whether a running node can change it.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use caskade_base::disk::Mark;
+use caskade_engine::SyncPolicy;
+use caskade_engine::options::{Index, MergeWindow};
+use caskade_kv::EventClasses;
+
+use super::given::Given;
+use super::kind::{
+    ByItself, Certificates, ClientCertificates, DatabaseNumbers, Describe, Durability, Elsewhere, Events,
+    Filter, Folder, Format, FreeSpace, Hidden, Int, IntOrAuto, Keys, Kind, LogFormat, Name, OptionalFile,
+    PairTakeover, Password, Peers, Redirect, STANDALONE, Shape, Size, Switch, Window,
+};
+use super::listen::{Listen, OptionalListen, loopback};
+use super::reached::{Reachable, ReachedAt};
+use super::source::Source;
+
+/// The way in which a setting changes. The last word of a row; [`Changes::AtRestart`] without one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Changes {
+    /// While the node runs: by SIGHUP, by CONFIG SET, and for the whole cluster.
+    Live,
+    /// While the node runs, but only by SIGHUP: a client must not choose the files that the node writes.
+    AtReload,
+    /// At the next start of the node.
+    AtRestart,
+    /// Not by a setting: the cluster keeps the value of its founder.
+    AtFounding,
+}
+
+/// One row of the table.
+pub struct Setting {
+    /// Key in the file. The flag is `--` and the key with dashes for underscores.
+    pub key: &'static str,
+    /// Documentation of the row, line by line.
+    doc: &'static str,
+    kind: &'static dyn Describe,
+    changes: Changes,
+}
+
+impl Setting {
+    /// Returns the row of a key.
+    pub fn named(key: &str) -> Option<&'static Self> {
+        SETTINGS.iter().find(|setting| setting.key == key)
+    }
+
+    /// Returns the way in which the setting changes.
+    pub fn changes(&self) -> Changes {
+        self.changes
+    }
+
+    /// Returns whether a running node can change the setting.
+    pub fn is_changeable(&self) -> bool {
+        matches!(self.changes, Changes::Live | Changes::AtReload)
+    }
+
+    /// Returns the instruction for changing the setting.
+    pub fn how_to_change(&self) -> String {
+        match self.changes {
+            Changes::Live => "changes while the node runs: `caskctl config set`, or SIGHUP".to_owned(),
+            Changes::AtReload => "changes in the settings file only: edit it, and send SIGHUP".to_owned(),
+            Changes::AtRestart => format!(
+                "needs a restart: set it in the settings file, by {} or by {}, and restart the node",
+                self.flag(),
+                self.variable()
+            ),
+            Changes::AtFounding => "applies only when a cluster is founded".to_owned(),
+        }
+    }
+
+    /// Returns the flag, with its dashes.
+    pub fn flag(&self) -> String {
+        format!("--{}", self.key.replace('_', "-"))
+    }
+
+    /// Returns the name of the environment variable.
+    pub fn variable(&self) -> String {
+        format!("CASKADE_{}", self.key.to_ascii_uppercase())
+    }
+
+    /// Returns the text for `--help`: the documentation of the row as one paragraph.
+    pub fn help(&self) -> String {
+        self.doc.lines().map(str::trim).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the allowed values, as a phrase that follows "must be".
+    pub fn allowed(&self) -> String {
+        self.kind.allowed()
+    }
+
+    pub(super) fn value_name(&self) -> &'static str {
+        self.kind.value_name()
+    }
+
+    pub(super) fn is_secret(&self) -> bool {
+        self.value_name() == Password.value_name()
+    }
+
+    pub(super) fn shape(&self) -> Shape {
+        self.kind.shape()
+    }
+}
+
+macro_rules! changes {
+    () => {
+        Changes::AtRestart
+    };
+    ($changes:ident) => {
+        Changes::$changes
+    };
+}
+
+macro_rules! settings {
+    ($(
+        $(#[doc = $doc:literal])+
+        $key:ident: $type:ty, $kind:expr, $default:expr $(, $changes:ident)?;
+    )+) => {
+        /// Every setting of a node, with the source of each value.
+        #[derive(Clone, Debug)]
+        pub struct Settings {
+            $( $(#[doc = $doc])+ pub $key: $type, )+
+            /// Source of each value, in the order of [`SETTINGS`].
+            pub(super) sources: Vec<Source>,
+            /// The settings before the saved values were laid over them; `None` without such values.
+            pub(super) beneath_saved: Option<Arc<Settings>>,
+            /// Whether `redirect` was given as `standalone`. A further variant of [`Redirect`] would break
+            /// the programs that match on it.
+            hides_cluster: bool,
+        }
+
+        impl Default for Settings {
+            fn default() -> Self {
+                let sources = vec![Source::Default; SETTINGS.len()];
+                Self { $( $key: $default, )+ sources, beneath_saved: None, hides_cluster: false }
+            }
+        }
+
+        /// All settings, in the order in which they are shown.
+        pub static SETTINGS: &[Setting] = &[ $( Setting {
+            key: stringify!($key),
+            doc: concat!($($doc, "\n"),+),
+            kind: &$kind,
+            changes: changes!($($changes)?),
+        } ),+ ];
+
+        impl Settings {
+            /// Takes the winning value of each setting. A value that is not allowed becomes a problem.
+            pub(super) fn merge(given: &mut Given) -> Self {
+                let mut settings = Self::default();
+                settings.sources.clear();
+                settings.hides_cluster = given.has(REDIRECT, STANDALONE);
+                let mut rows = SETTINGS.iter();
+                $(
+                    let row = rows.next();
+                    let read = given.take(row, |texts| Kind::<$type>::read_all(&$kind, texts));
+                    settings.sources.push(read.source);
+                    if let Some(value) = read.value {
+                        settings.$key = value;
+                    }
+                )+
+                settings
+            }
+
+            /// Takes the values of these keys from other settings, with their sources.
+            pub fn adopt(&mut self, new: &Self, keys: &[&str]) {
+                $( if keys.contains(&stringify!($key)) {
+                    self.$key.clone_from(&new.$key);
+                } )+
+                if keys.contains(&REDIRECT) {
+                    self.hides_cluster = new.hides_cluster;
+                }
+                let rows = SETTINGS.iter().zip(&mut self.sources).zip(&new.sources);
+                for ((_, source), new) in rows.filter(|((row, _), _)| keys.contains(&row.key)) {
+                    source.clone_from(new);
+                }
+            }
+
+            /// Parses and stores one value. Returns `None` if the text is not an allowed value.
+            fn read(&mut self, key: &str, text: &str) -> Option<()> {
+                match key {
+                    $( stringify!($key) => self.$key = Kind::<$type>::read(&$kind, text)?, )+
+                    _ => return None,
+                }
+                if key == REDIRECT {
+                    self.hides_cluster = super::kind::word(text) == STANDALONE;
+                }
+                Some(())
+            }
+
+            /// Returns the secrets that are set, in the order of [`SETTINGS`].
+            pub(super) fn secrets(&self) -> Vec<Option<&Hidden>> {
+                vec![ $( Kind::<$type>::secret(&$kind, &self.$key) ),+ ]
+            }
+
+            /// Returns the values in the form of a settings file, in the order of [`SETTINGS`].
+            pub fn shown(&self) -> Vec<Option<toml::Value>> {
+                let values = [ $( Kind::<$type>::show(&$kind, &self.$key) ),+ ];
+                let shown = |(row, value): (&Setting, _)| match row.key {
+                    REDIRECT if self.is_standalone() => Some(STANDALONE.into()),
+                    _ => value,
+                };
+                SETTINGS.iter().zip(values).map(shown).collect()
+            }
+
+            /// Returns whether the node presents itself to Redis clients as a single server.
+            pub fn is_standalone(&self) -> bool {
+                self.hides_cluster && self.redirect == Redirect::Proxy
+            }
+        }
+    };
+}
+
+const REDIRECT: &str = "redirect";
+
+/// Limit of `history_keep_s`: ten years.
+pub const HISTORY_KEEP_S_MAX: u64 = 315_360_000;
+/// Limit of `history_bytes`.
+pub const HISTORY_BYTES_MAX: u64 = 1 << 50;
+
+settings! {
+    /// Folder for everything this node stores: its key, its data files and its topology log.
+    data_dir: PathBuf, Folder, "caskade-data".into();
+    /// Address for Redis clients, caskctl and casktop. Port 0: the system chooses one.
+    listen: SocketAddr, Listen, loopback(7900);
+    /// Address for other nodes. Port 0: the system chooses one.
+    peer_listen: SocketAddr, Listen, loopback(7901);
+    /// Address for memcached clients. Port 0: the system chooses one. Not set: the node does not serve
+    /// memcached clients.
+    memcached_listen: Option<SocketAddr>, OptionalListen, None;
+    /// Address of a port that is only a sentinel, for clients that accept no other, such as
+    /// StackExchange.Redis. Port 0: the system chooses one. Not set: only the port for clients is a sentinel.
+    sentinel_listen: Option<SocketAddr>, OptionalListen, None;
+    /// Address for health checks, metrics and the cluster's state over HTTP. Port 0: the system chooses one.
+    /// The node starts without this port if the default one is taken.
+    http_listen: SocketAddr, Listen, loopback(7908);
+    /// Token that HTTP requests need, except health checks: Authorization: Bearer TOKEN. Empty: only this
+    /// machine can read more than health checks, and only the metrics if clients need a password. CONFIG GET
+    /// does not show it.
+    http_token: Hidden, Password, Hidden::default();
+    /// Peer addresses of nodes of the cluster to join. The node tries them until one answers; its own address
+    /// may be among them. Empty: found a new cluster, unless the data directory belongs to one.
+    bootstrap: Vec<String>, Peers, Vec::new();
+    /// Number of nodes of bootstrap that must answer, each without a cluster, before one of them founds a
+    /// cluster; this node counts. 0: all nodes of the list.
+    bootstrap_expect: u32, Int(0..=1_000, "nodes"), 0;
+    /// File with the secret that admits nodes to the cluster: mode 0600, the same content on every node. Not
+    /// set: the node serves only this machine, unless insecure is set. Nodes on loopback share the secret of
+    /// the system's user: the first one creates caskade/cluster.secret in $XDG_STATE_HOME or ~/.local/state.
+    cluster_secret_file: Option<PathBuf>, OptionalFile, None;
+    /// File with a second secret that also admits nodes, while you change the cluster secret.
+    cluster_second_secret_file: Option<PathBuf>, OptionalFile, None;
+    /// Address at which other nodes reach this node, if it is not peer_listen: behind NAT or a port mapping,
+    /// or a name. Other nodes resolve the name at each dial. Without a port: the port of peer_listen. Not
+    /// set: peer_listen; if that is all addresses (0.0.0.0), other nodes use the address at which they see
+    /// this node.
+    advertise: Option<ReachedAt>, Reachable, None;
+    /// Address at which clients reach this node, as CLUSTER, SENTINEL and MOVED report it. Without a port:
+    /// the port of listen. Not set: listen; if that is all addresses (0.0.0.0), the host of advertise, or
+    /// else the address at which the client, or the node that replies, sees this node.
+    advertise_clients: Option<ReachedAt>, Reachable, None;
+    /// Name of this node on screens, in events and in logs. Not set: made of its host and the port of listen.
+    name: String, Name, String::new();
+    /// Failure zone of this node (rack, room, region). The cluster keeps the copies of a key in different
+    /// zones where that is possible, and without zones on different machines. Not set: a node that returns
+    /// keeps the zone that it has in the cluster.
+    zone: String, Name, String::new();
+    /// Share of the data relative to the other nodes. 0: the node is a witness, which votes and stores
+    /// only the writes that lack a second machine while a data node is down. Not set: a node that returns
+    /// keeps the weight that it has in the cluster.
+    weight: u32, Int(0..=10_000, "a share"), 100;
+    /// always: acknowledge after fdatasync. interval:MS, never: acknowledge earlier. A power failure of all
+    /// copies at once then loses the last acknowledged writes. So does a power failure of the last complete
+    /// copy, except for writes that a node which stayed up had received.
+    sync: SyncPolicy, Durability, SyncPolicy::Always;
+    /// Copies of each key, including the copy on this node. Used when a cluster is founded; later the value
+    /// stored in the cluster applies.
+    replicas: u8, Int(1..=5, "copies"), 2, AtFounding;
+    /// Serve addresses beyond this machine without a cluster secret: everyone who can reach the ports can
+    /// read and change the data. Also turns protected_mode off, unless that is set.
+    insecure: bool, Switch, false;
+    /// Password of the default user, which clients have unless they name another user. Sentinel clients need
+    /// it as their sentinel password, too. Empty: no password. The node does not start if a default user
+    /// of the ACL file or the cluster would override a new password. CONFIG GET does not show it.
+    requirepass: Hidden, Password, Hidden::default();
+    /// File with the users of this node and their permissions, in the form of ACL LIST. It must exist; start
+    /// with an empty file. ACL SAVE writes it, ACL LOAD reads it again. Without it the node has the users
+    /// that the nodes of the cluster share.
+    aclfile: Option<PathBuf>, OptionalFile, None;
+    /// Reject clients from other machines while the default user has no password and client certificates are
+    /// not required. Not set: true, but false with insecure.
+    protected_mode: bool, Switch, true;
+    /// File with the certificate of this node and those up to its CA (PEM). With tls_cert and tls_key the
+    /// ports for clients accept only TLS. The node checks the file every 2 seconds and uses new certificates
+    /// for the connections after that.
+    tls_cert: Option<PathBuf>, OptionalFile, None;
+    /// File with the private key of tls_cert (PEM).
+    tls_key: Option<PathBuf>, OptionalFile, None;
+    /// File with the certificates of the CAs that sign client certificates (PEM). Clients then need one,
+    /// unless tls_auth_clients is set otherwise.
+    tls_ca: Option<PathBuf>, OptionalFile, None;
+    /// Whether clients need a certificate signed by tls_ca. no: the node requests none. optional: it verifies
+    /// one if the client sends it. yes: it requires one. Not set: yes with tls_ca, else no.
+    tls_auth_clients: ClientCertificates, Certificates, ClientCertificates::No;
+    /// Length of a lease: the partitions of a dead node wait at least this long for their next primary. Used
+    /// when a cluster is founded.
+    lease_ms: u32, Int(300..=60_000, "milliseconds"), 2000, AtFounding;
+    /// Time a node may be away before the cluster rebuilds its copies on other nodes. Used when a cluster is
+    /// founded.
+    rebuild_delay_ms: u32, Int(0..=604_800_000, "milliseconds"), 300_000, AtFounding;
+    /// Time a request waits for a partition without a primary before it fails.
+    request_timeout_ms: u64, Int(100..=600_000, "milliseconds"), 5000, Live;
+    /// Give a node that joins its share of the data at once. false: it joins without data until
+    /// `caskctl plan rebalance`. Used when a cluster is founded; later change it with `caskctl plan auto`.
+    auto_rebalance: bool, Switch, true, AtFounding;
+    /// Start as a new node if this node was removed from its cluster. Its old data is moved aside, not
+    /// deleted. No effect on a node that was not removed.
+    join_afresh: bool, Switch, false;
+    /// Start although this node is the only voter and the other member has not confirmed that it did not take
+    /// over meanwhile. If it did, both serve until they reach each other, and of a key written on both sides
+    /// only one value remains.
+    serve_alone: bool, Switch, false;
+    /// Highest version of the peer protocol that this node announces. A cluster switches to a new version
+    /// once all members announce it, and cannot return to an older release afterwards. Set the version in use
+    /// during an upgrade to keep that way open. 0: the highest version of this build.
+    protocol_max: u16, Int(0..=1000, "a version"), 0;
+    /// For a cluster of two nodes. auto: the node without a vote takes over once the other has been silent
+    /// for ten seconds or five leases, whichever is longer. It cannot distinguish a dead node from one that
+    /// only it cannot reach. In the latter case both serve, and of a key written on both sides only one value
+    /// remains. manual: wait for `caskctl cluster takeover`.
+    pair_takeover: PairTakeover, ByItself, PairTakeover::Manual;
+    /// For a cluster of two nodes with data: without a lease, serve reads from this node's own copy, even on
+    /// connections that did not send READONLY. These reads may be stale.
+    pair_stale_reads: bool, Switch, false;
+    /// Number of nodes besides the primary that must take a write; with fewer, writes fail with NOREPLICAS.
+    /// auto: 1 once the cluster has two data nodes and keeps two copies, else 0. With 0, a write has one copy
+    /// while no second node can take it. A number that the cluster shares is a lower bound.
+    min_replicas_to_write: Option<u32>, IntOrAuto(Int(0..=4, "nodes")), None, Live;
+    /// Rate limit of all background work of this node together, for reading and sending: merges, copies of
+    /// partitions, repair, verification of data files. Each has its own limit within this one. 0: no limit.
+    background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
+    /// Slow background work down while the 99th percentile of clients' latency exceeds this percentage of its
+    /// value without such work. Merges still keep up with writes, copies that restore redundancy keep 32 MiB
+    /// a second or more, and a node with a damaged file keeps 16. 0: only the rate limits apply.
+    background_p99_percent: u64, Int(0..=100_000, "percent"), 200, Live;
+    /// Rate limit of this node for sending copies of partitions to other nodes, all copies together. 0: no
+    /// fixed limit; copying slows down when the latency of clients rises. `caskctl plan throttle` sets
+    /// another limit for all nodes.
+    migration_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
+    /// Rate at which the node verifies complete data files in the background. 0: never. It restores damaged
+    /// records from another copy.
+    scrub_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 4 << 20, Live;
+    /// Time in which the node compares the copies of all partitions once and repairs differences.
+    repair_interval_ms: u64, Int(1_000..=2_592_000_000, "milliseconds"), 3_600_000, Live;
+    /// Free space of data_dir below which the node warns, and merges run outside merge_window and without
+    /// rate limit. auto: 10 % of the file system, at most 10G, at least twice disk_minimum. 0: off.
+    disk_low: Mark, FreeSpace, Mark::Auto, Live;
+    /// Free space of data_dir below which this node, and every primary that it holds copies for, rejects
+    /// writes that add data (MISCONF). Reads and deletes continue; the remaining space is a reserve for them
+    /// and for merges. auto: 3 % of the file system, at least 64M and at most 2G; an eighth of a file system
+    /// below 512M. 0: off.
+    disk_minimum: Mark, FreeSpace, Mark::Auto, Live;
+    /// Memory of the node, without the page cache. At 65 % of it the node warns. At 75 % it rejects writes
+    /// that add data (OOM). Requests share the rest, and wait for it. The default of max_file_size shrinks to
+    /// an eighth of it. auto: the least of the machine's memory, the limit of the control group, and under
+    /// half of an rlimit. 0: off.
+    memory_limit: Mark, FreeSpace, Mark::Auto;
+    /// Time after which a sync or read of data_dir is overdue. The node then gives its partitions to nodes
+    /// whose disks are quicker, and returns by itself.
+    disk_timeout_ms: u64, Int(1_000..=3_600_000, "milliseconds"), 5000, Live;
+    /// Size at which the node closes a data file and begins a new one.
+    max_file_size: u64, Size(1 << 20..=2 << 30, "bytes"), 1 << 30;
+    /// Data files kept open. Beyond it, the node closes the least recently used idle one.
+    max_open_files: u64, Int(1..=65_536, "files"), 256;
+    /// Read data files through memory mappings. false: one system call for each record.
+    map_files: bool, Switch, true;
+    /// Index of the keys in memory. hash: about 29 bytes a key. ordered: in addition about 67 bytes and the
+    /// key itself, for scans in key order; CASK.RANGE and CASK.PREFIX need it on every node.
+    index: Index, Keys, Index::Hash;
+    /// Share of dead bytes at which a complete data file is merged. Up to 50, the deadest file is also merged
+    /// while the store exceeds 1.5 times its live data. A lower value saves space, and writes more.
+    merge_trigger: u8, Int(1..=100, "percent"), 50, Live;
+    /// Number of dead bytes at which a complete data file is merged, whatever their share. The default is
+    /// above the size of any file.
+    merge_trigger_bytes: u64, Size(1 << 10..=1 << 40, "bytes"), 1 << 40, Live;
+    /// Size, at most half of max_file_size, below which complete data files are merged with one another. 0:
+    /// never.
+    merge_small_file: u64, Size(0..=2 << 30, "bytes"), 8 << 20, Live;
+    /// Time of day in which merges may run.
+    merge_window: MergeWindow, Window, MergeWindow::Always, Live;
+    /// Rate limit of merges, for reading and writing. 0: no limit.
+    merge_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
+    /// Time for which deletions stay known to `caskctl watch` and to incremental backups. A reader that
+    /// pauses for longer may have to read partitions again. 0: merges drop tombstones as soon as they can.
+    tombstone_keep_s: u64, Int(0..=2_592_000, "seconds"), 3600;
+    /// Time in seconds for which overwritten and deleted keys can be restored; 0: they cannot.
+    history_keep_s: u64, Int(0..=HISTORY_KEEP_S_MAX, "seconds"), 0, Live;
+    /// Disk space for overwritten and deleted keys. The node removes the oldest versions when they exceed it,
+    /// or when the disk is low on space.
+    history_bytes: u64, Size(0..=HISTORY_BYTES_MAX, "bytes"), 10 << 30, Live;
+    /// Largest value a client may store.
+    max_value_bytes: u64, Size(1 << 10..=64 << 20, "bytes"), 64 << 20;
+    /// Size of the pages of large collections. Smaller pages make writes smaller and need more memory.
+    page_bytes: u64, Size(64..=64 << 10, "bytes"), 2 << 10;
+    /// Client connections at one time. The node rejects further ones with an error reply and closes them.
+    max_clients: u32, Int(1..=1_000_000, "connections"), 10_000, Live;
+    /// Connections that may wait at a port until the node accepts them. 0: as many as the system allows.
+    listen_backlog: u32, Int(0..=2_147_483_647, "connections"), 0;
+    /// Kind of server that Redis clients see. standalone: a single Redis server; the node forwards each
+    /// command to the primary of its keys. proxy: the node forwards too, but INFO, HELLO and CLUSTER describe
+    /// a cluster. moved: the node replies MOVED and CROSSSLOT, as Redis Cluster does. cluster: as moved, and
+    /// SCAN, KEYS, DBSIZE and keyspace events cover only the keys of which this node is the primary.
+    redirect: Redirect, Elsewhere, Redirect::Proxy;
+    /// Number of databases that clients can select. Lowering it hides the keys of the higher databases, but
+    /// does not delete them.
+    databases: u32, Int(1..=1024, "databases"), 16;
+    /// Databases that a new cluster keeps together: one primary serves all keys of each. Used when a cluster
+    /// is founded; later `caskctl database together` changes a database.
+    together: Vec<u16>, DatabaseNumbers, Vec::new(), AtFounding;
+    /// MSET, MGET, DEL, UNLINK, EXISTS and TOUCH are atomic over all their keys. false: they run key by key,
+    /// which is faster.
+    atomic_keys: bool, Switch, true;
+    /// The commands of a connection take effect in their order. false: only those that share a key do, which
+    /// is faster on several nodes.
+    ordered_pipelines: bool, Switch, true;
+    /// A forwarded write whose primary fails is repeated, and takes effect once. false: a write of a string
+    /// ends with UNKNOWN then, and needs no receipt on disk.
+    repeat_writes: bool, Switch, true;
+    /// The elements of a blocking pop return to their key unless they reach the client. false: they are lost
+    /// then, and never delivered twice.
+    return_elements: bool, Switch, true;
+    /// Name of the master that SENTINEL MASTERS lists; NAME-3 is that of database 3. If it is set, all
+    /// clients that subscribe to a matching pattern receive +switch-master, not only those on the hosts of
+    /// Sentinel clients.
+    sentinel_master: String, Name, "mymaster".into();
+    /// The node answers SENTINEL. false: it does not know that command, like a Redis server, so tools such as
+    /// RedisInsight take it for a plain database.
+    sentinel: bool, Switch, true;
+    /// SENTINEL names this node as the master, for clients that cannot reach all nodes. false: all nodes name
+    /// the same master to a client, unless their addresses show that it cannot reach them.
+    sentinel_names_self: bool, Switch, false;
+    /// Only one node reports the role of a master, for clients that ask each address for its role, such as
+    /// Redisson's replicatedServers and valkey-glide. The others report that of a replica, and still take
+    /// writes. Give all nodes the same value. false: every node is a master, as clients behind a load
+    /// balancer need it.
+    single_master: bool, Switch, false;
+    /// Memory for the requests and replies of all client connections together. The node closes a connection
+    /// that would exceed it, unless that connection holds at most 64 KiB.
+    client_buffer_bytes: u64, Size(1 << 20..=1 << 40, "bytes"), 1 << 30;
+    /// Close a client connection after this many seconds without input. 0: never.
+    client_idle_s: u64, Int(0..=2_147_483_647, "seconds"), 0, Live;
+    /// Close a client connection after this many seconds in which the client reads none of its pending
+    /// replies.
+    client_unread_s: u64, Int(1..=86_400, "seconds"), 60, Live;
+    /// Commands of one connection in flight at one time. Further ones wait in the connection.
+    max_pipeline: u32, Int(1..=65_536, "commands"), 1024;
+    /// Events of keys that subscribers are notified of, as letters: K or E or both (channels by key, by
+    /// event), and A (all), g (any type), $ (strings), l, s, h, z, t (lists, sets, hashes, sorted sets,
+    /// streams), x (expired) or n (new keys). Empty: none. Set the same value on all nodes: the key's primary
+    /// decides.
+    notify_keyspace_events: EventClasses, Events, EventClasses::default(), Live;
+    /// Allow DEBUG SLEEP, which tests of client libraries use.
+    debug_commands: bool, Switch, false;
+    /// Number of threads that serve clients. The node starts as many again for its other work. 0: one client
+    /// thread for every two processors, and one other thread for each processor.
+    worker_threads: u32, Int(0..=1024, "threads"), 0;
+    /// File to append the log to, mode 0600. Not set: standard error. SIGHUP reopens it, so that it can be
+    /// rotated. While it cannot be opened, the node logs to standard error. Lines that cannot be written are
+    /// dropped and counted; they never delay the node.
+    log_file: Option<PathBuf>, OptionalFile, None, AtReload;
+    /// Format of log lines. human: plain text. json: one JSON object a line.
+    log_format: LogFormat, Format, LogFormat::Human;
+    /// Lowest level of the log lines to write, or a filter of levels by module.
+    log_level: String, Filter, "info".into(), Live;
+}
+
+impl Settings {
+    /// Parses and stores the value of a setting, as a start does. Its source stays.
+    ///
+    /// # Errors
+    /// The text is not allowed; the error names the allowed values. Nothing was changed.
+    pub fn set(&mut self, setting: &Setting, text: &str) -> Result<(), String> {
+        self.read(setting.key, text).ok_or_else(|| format!("must be {}", setting.allowed()))
+    }
+
+    /// Returns the source of the value of `key`; `None` for a key that is not in the table.
+    pub fn source(&self, key: &str) -> Option<&Source> {
+        let row = SETTINGS.iter().position(|setting| setting.key == key)?;
+        self.sources.get(row)
+    }
+
+    /// Returns whether a file, variable or flag gave a value for `key`.
+    pub fn is_explicit(&self, key: &str) -> bool {
+        self.source(key).is_some_and(|source| *source != Source::Default)
+    }
+}

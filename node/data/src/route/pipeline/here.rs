@@ -1,0 +1,110 @@
+//! The commands of a pipeline that this node executes at once: reads of its own keys, and all commands while
+//! it holds the only copies.
+//!
+//! Invariant: such a node publishes the writes of all partitions in the order of its log.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use caskade_base::exchange::{AnswerSender, Ticket};
+use caskade_base::host::Host;
+use caskade_kv::{Operation, Outcome, is_long};
+
+use super::item::impossible;
+use crate::cells::Reply;
+use crate::execute::Executed;
+use crate::route::driver::{Abort, Body, Driver, Output, Part, Presence, Work};
+use crate::route::shape::as_command;
+use crate::route::way::{Command, Kind, Placement as _, starts_here};
+
+/// The part of a node that executes the pipelines of its clients.
+pub struct Sequencer {
+    pub(super) driver: Driver,
+    pub(super) host: Host,
+}
+
+impl Sequencer {
+    /// Creates it for the clients of a node.
+    pub fn new(driver: Driver, host: Host) -> Arc<Self> {
+        Arc::new(Self { driver, host })
+    }
+
+    /// Executes an operation on this node, if it ends at once or enters the log of the only copies. Its
+    /// ticket is *ordered* if operations on any key may follow it now. Returns `None` if nothing was done.
+    /// `is_guarded`: that includes a write whose keys do not have the versions that it names.
+    #[inline]
+    pub fn try_here(&self, operation: &Operation, is_guarded: bool) -> Option<Ticket> {
+        let committer = &self.driver.committer;
+        let (partition, kind) = as_command(operation, |command| {
+            starts_here(&command, &**committer).then_some((command.partitions[0], command.kind))
+        })?;
+        let (sender, answer) = AnswerSender::new();
+        let is_unmet = |outcome: &Outcome| {
+            is_guarded && matches!(outcome, Outcome::Transaction(None) | Outcome::Unmet | Outcome::Absent)
+        };
+        let mut has_written = false;
+        let mut is_failing = false;
+        let failures = committer.router.cells.failed_appends.load(Ordering::Relaxed);
+        let executed = committer.router.cells.execute_and_look(
+            partition,
+            operation,
+            Reply::Local(sender),
+            |primary, last| {
+                let waiter = primary.writer_after(last);
+                has_written = waiter.is_some_and(|waiter| !waiter.result.as_ref().is_ok_and(is_unmet));
+                is_failing = primary.repeats_appends();
+            },
+        );
+        match executed {
+            Executed::Done(result, Reply::Local(sender)) => {
+                sender.give_back(answer);
+                (!result.as_ref().is_ok_and(is_unmet) && !is_long(&result)).then_some(Ticket::Ready(result))
+            }
+            Executed::Ordered => {
+                // An overloaded log rejects an append at once, and takes it later, behind others.
+                is_failing |= committer.router.cells.failed_appends.load(Ordering::Relaxed) != failures;
+                let ordered = committer.is_sole() && !is_failing;
+                (has_written && kind == Kind::Write || ordered && !is_guarded)
+                    .then_some(Ticket::Waiting { answer, ordered })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether a script of a pipeline may run at once, and hand its write to [`Self::try_here`].
+    pub fn tries_scripts_here(&self) -> bool {
+        let script =
+            Command { kind: Kind::Script, partitions: &[], key: None, is_call: false, is_long: false };
+        starts_here(&script, &*self.driver.committer)
+    }
+
+    /// Reads strings in their order, with one check of the lease, while this node has their values at hand
+    /// and `take` accepts them. Returns their number. If that is 0, the values that `take` got may be stale.
+    pub fn read_here(&self, keys: &[&[u8]], take: &mut dyn FnMut(Option<&[u8]>) -> bool) -> usize {
+        self.driver.committer.router.cells.read_strings(keys, take)
+    }
+
+    /// Returns whether a command on a stored key would repeat a wait that has timed out in its pipeline.
+    pub fn would_wait_again(&self, key: &Bytes) -> bool {
+        !self.driver.can_serve([key])
+    }
+
+    /// Executes a body as a transaction of its own.
+    ///
+    /// # Errors
+    /// As [`Driver::execute`].
+    pub async fn run_body(&self, body: Arc<dyn Body>, presence: Option<Presence>) -> Result<Output, Abort> {
+        let done = self.driver.execute(Work { presence, ..Work::of(vec![Part::Body(body)]) }).await?;
+        done.and_then(|mut done| done.bodies.pop()).ok_or_else(impossible)
+    }
+}
+
+impl Driver {
+    /// Waits until the writes in this node's log have ended. Returns `false` after the request time-out.
+    pub(crate) async fn wait_for_log(&self) -> bool {
+        let (sender, appended) = tokio::sync::oneshot::channel();
+        self.shared().engine.append(Vec::new(), move |result| drop(sender.send(result)));
+        tokio::time::timeout(self.timeout(), appended).await.is_ok()
+    }
+}

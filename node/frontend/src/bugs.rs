@@ -1,0 +1,13 @@
+//! The planted bugs that this crate declares. [`caskade_base::mutation`] has further ones, and the rules.
+
+caskade_engine::planted_bugs! {
+    /// A planted bug of a front end.
+    pub enum FrontEndBug {
+        /// R23: commands that have arrived with a failed write run behind it, if they were not read yet.
+        RunsUnreadBehindFailure,
+        /// R9: a node without a lease runs requests under the users and functions that it last received.
+        ServesWithoutLease,
+        /// R9: a change counts as written if its text equals that of the asked node, which may lag.
+        EqualTextIsWritten,
+    }
+}

@@ -1,0 +1,521 @@
+//! The memcached protocol of one connection: parses requests, starts them, and encodes their replies.
+//!
+//! Each key of a retrieval counts as one request of the pipeline.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::{Bytes, BytesMut};
+use caskade_base::databases::DirectoryUser;
+use caskade_base::exchange::Ticket;
+use caskade_base::pool::weight_of;
+use caskade_kv::{Action, Answer, Failure, Operation, Recache};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use super::gate::{Gate, refusal};
+use super::parser::Parser;
+use super::reply::{Echo, Shape, Writer, failure_text};
+use super::request::{Fetch, Foreign, Request};
+use super::state::{ServerState, flush};
+use super::{listing, stats};
+use crate::context::FrontEndContext;
+use crate::databases::Selected;
+use crate::databases::continuity::stored_version;
+use crate::node::Node;
+use crate::order::{KeyHash, following, of_only_step};
+use crate::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
+use crate::protocol::{Accepted, ClientProtocol, Halt};
+use crate::shared_state::StateCheck;
+use crate::{monitor, server};
+
+/// Length of a short key in a retrieval, by which the number of its keys is estimated.
+const SHORT_KEY_BYTES: usize = 8;
+
+type Pipeline = crate::pipeline::Pipeline<Waiting>;
+
+/// Serves memcached clients of `node` on `listener`, with the limits and the security of `context`, until
+/// `stopping` is `true` or its sender is dropped; then waits for the connections to end, and cancels a
+/// pending flush_all.
+pub async fn serve(
+    node: Arc<dyn Node>,
+    context: FrontEndContext,
+    listener: TcpListener,
+    stopping: watch::Receiver<bool>,
+) {
+    server::run::<Memcached>(Arc::new(Memcached::state(node, context)), listener, Vec::new(), stopping).await;
+}
+
+/// The memcached state of a connection.
+pub(super) struct Memcached {
+    server: Arc<ServerState>,
+    gate: Gate,
+    state_check: StateCheck,
+    /// Database 0.
+    database: Selected,
+    /// The connection as a change of the databases sees it.
+    user: DirectoryUser,
+    /// The failure of the next operation, which has waited too long for such a change, or for the users.
+    unready: Option<Failure>,
+    parser: Parser,
+    /// A retrieval with keys that are still to be read.
+    fetch: Option<Fetch>,
+    /// The next request, parsed and not started yet.
+    next: Option<Request>,
+    /// Whether `next` has not passed the gate yet.
+    is_unchecked: bool,
+    /// Bytes of values that had arrived when their replies were queued behind others. Counts only while
+    /// replies are pending.
+    waiting_bytes: usize,
+    /// See [`ClientProtocol::unreserved`].
+    unreserved: u64,
+    /// Whether the retrieval whose reply is being written has failed: nothing more of it is written.
+    failed: bool,
+}
+
+/// Source of a pending reply.
+pub(super) enum Waiting {
+    /// An operation, and its weight.
+    One(Ticket, Shape, u64),
+    /// A complete line.
+    Line(Bytes),
+    /// The end of a retrieval.
+    End,
+}
+
+impl PendingReply for Waiting {
+    fn is_settled(&mut self) -> bool {
+        match self {
+            Self::One(ticket, ..) => settle(ticket),
+            Self::Line(_) | Self::End => true,
+        }
+    }
+
+    fn poll_settled(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match self {
+            Self::One(ticket, ..) => poll_settled(ticket, cx),
+            Self::Line(_) | Self::End => Poll::Ready(()),
+        }
+    }
+}
+
+impl ClientProtocol for Memcached {
+    const NAME: &'static str = "memcached";
+    const TOO_MANY: &'static str = "ERROR Too many open connections\r\n";
+    const OPERATORS: bool = false;
+    const PROTECTED: &'static str = "SERVER_ERROR protected mode: this node serves only clients on its own \
+        machine, because the default user has no password. Set requirepass or an ACL file, or protected_mode \
+        = false if the network is trusted\r\n";
+
+    type State = ServerState;
+    type Reply = Waiting;
+
+    fn state(node: Arc<dyn Node>, context: FrontEndContext) -> ServerState {
+        ServerState::new(node, context)
+    }
+
+    fn context(state: &ServerState) -> &FrontEndContext {
+        &state.front_end
+    }
+
+    fn stop(state: &ServerState) {
+        state.set_flush(None);
+    }
+
+    fn new(server: Arc<ServerState>, accepted: Accepted) -> Self {
+        let (database, user) = Selected::new(&server.directory);
+        Self {
+            database,
+            user,
+            unready: None,
+            gate: Gate::new(&server.front_end.security.access, accepted.peer),
+            parser: Parser::new(server.front_end.limits.value_bytes_max),
+            server,
+            fetch: None,
+            next: None,
+            is_unchecked: false,
+            state_check: StateCheck::default(),
+            waiting_bytes: 0,
+            unreserved: 0,
+            failed: false,
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.gate.has_ended()
+    }
+
+    fn is_admitted(&self) -> bool {
+        self.gate.is_admitted()
+    }
+
+    fn forget_failures(&mut self) {
+        self.state_check.forget_failure();
+    }
+
+    fn wanted(&self, input: &BytesMut) -> usize {
+        self.parser.wanted(input)
+    }
+
+    fn parse(&mut self, input: &mut BytesMut, _pipeline: &mut Pipeline) -> bool {
+        if self.fetch.is_none() && self.next.is_none() {
+            self.parser.trust(self.gate.is_admitted());
+            self.parser.keeps_text = self.server.plane.monitors().is_recording();
+            let plane = &self.server.plane;
+            self.next = self.parser.next(input, plane.correction().to_unix_ms(plane.cluster_ms()));
+            self.is_unchecked = self.next.is_some();
+            self.unreserved = self.next_weight();
+        }
+        self.fetch.is_some() || self.next.is_some()
+    }
+
+    fn start(&mut self, pipeline: &mut Pipeline) -> ControlFlow<Halt> {
+        if self.is_unchecked && !self.check_next(pipeline) || self.waits_for_numbering() {
+            return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
+        }
+        // The node may have caught up since the connection looked at its session.
+        if self.has_ended() {
+            return ControlFlow::Continue(());
+        }
+        if self.fetch.is_some() {
+            return self.fetch_next(pipeline);
+        }
+        match &self.next {
+            Some(Request::Flush { .. } | Request::Stats(_) | Request::List(_) | Request::LogIn { .. }) => {
+                return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
+            }
+            Some(Request::One(operation, shape))
+                if must_wait(pipeline, &operation.key, operation.action.writes(), shows_version(shape)) =>
+            {
+                return ControlFlow::Break(Halt::MustWait);
+            }
+            _ => {}
+        }
+        let Some(request) = self.next.take() else { return ControlFlow::Continue(()) };
+        match request {
+            Request::One(operation, shape) => self.submit(operation, shape, pipeline),
+            Request::Fetch(fetch) => self.fetch = Some(fetch),
+            Request::Say(line) => self.add_line(line, pipeline),
+            Request::Refuse(line) => {
+                pipeline.tally.errors += 1;
+                self.add_line(line, pipeline);
+            }
+            Request::Close(line) => {
+                self.add_line(line, pipeline);
+                pipeline.closing = true;
+            }
+            Request::Foreign(foreign) => {
+                if foreign == Foreign::Http {
+                    self.server.front_end.stats.http_request(Self::NAME, self.gate.peer());
+                }
+                pipeline.closing = true;
+                return ControlFlow::Continue(());
+            }
+            Request::Flush { .. } | Request::Stats(_) | Request::List(_) | Request::LogIn { .. } => {}
+        }
+        pipeline.tally.commands += 1;
+        ControlFlow::Continue(())
+    }
+
+    async fn run_alone(&mut self, pipeline: &mut Pipeline) {
+        if self.state_check.is_holding() {
+            return self.wait_for_state().await;
+        }
+        // Only a change of the databases lets an operation wait here.
+        if self.has_operation() {
+            self.unready = self.database.renew(&mut self.user).await.err();
+            return;
+        }
+        self.user.leave();
+        pipeline.tally.commands += 1;
+        match self.next.take() {
+            Some(Request::Flush { delay_s, noreply }) => {
+                self.server.front_end.stats.count_for_memcached("cmd_flush");
+                let done = if delay_s > 0 {
+                    self.server.flush_later(delay_s);
+                    Ok(0)
+                } else {
+                    // Boxed, or every connection would hold the memory of a walk.
+                    Box::pin(flush(self.server.node.as_ref())).await
+                };
+                let line = match done {
+                    Ok(_) => "OK".to_owned(),
+                    Err(failure) => {
+                        pipeline.tally.errors += 1;
+                        tracing::warn!(%failure, "flush_all removed only a part of the keys");
+                        failure_text(&failure, true)
+                    }
+                };
+                self.add_line(if noreply { Bytes::new() } else { line.into() }, pipeline);
+            }
+            Some(Request::LogIn { who, noreply }) => {
+                let line = match self.gate.log_in(&who).await {
+                    Ok(()) => Bytes::from_static(b"STORED"),
+                    Err(error) => {
+                        pipeline.tally.errors += 1;
+                        refusal(&error)
+                    }
+                };
+                self.add_line(if noreply { Bytes::new() } else { line }, pipeline);
+            }
+            Some(Request::Stats(name)) => {
+                self.server.front_end.stats.add(&mut pipeline.tally);
+                pipeline.output.extend(Box::pin(stats::text(&self.server, &name)).await);
+            }
+            Some(Request::List(cursor)) => {
+                match Box::pin(listing::page(&self.server.plane, &self.server.directory.present(), cursor))
+                    .await
+                {
+                    Ok((lines, next)) => {
+                        pipeline.output.extend(lines);
+                        // The next page follows when this one is written.
+                        self.next = next.map(Request::List);
+                        if next.is_none() {
+                            self.write_line(b"END", pipeline);
+                        }
+                    }
+                    Err(failure) => {
+                        pipeline.tally.errors += 1;
+                        self.write_line(failure_text(&failure, false).as_bytes(), pipeline);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn encode(&mut self, pending: Pending<Waiting>, pipeline: &mut Pipeline) {
+        match pending.reply {
+            Waiting::One(ticket, shape, _) => self.write_answer(answer_of(ticket), &shape, pipeline),
+            Waiting::Line(line) => self.write_line(&line, pipeline),
+            Waiting::End => self.write_end(pipeline),
+        }
+    }
+
+    fn refuse(&mut self, error: &str, pipeline: &mut Pipeline) {
+        self.add_line(format!("SERVER_ERROR {error}").into(), pipeline);
+        pipeline.closing = true;
+    }
+
+    fn bytes(&self, pipeline: &Pipeline) -> usize {
+        let next = match &self.next {
+            Some(Request::One(operation, _)) => operation.key.len() + operation.action.bytes() as usize,
+            _ => 0,
+        };
+        next + self.waiting_bytes(pipeline)
+    }
+
+    fn weight(&self, pipeline: &Pipeline) -> u64 {
+        let of_reply = |reply: &Waiting| if let Waiting::One(_, _, weight) = reply { *weight } else { 0 };
+        pipeline.replies().map(of_reply).sum::<u64>()
+            + if self.unreserved == 0 { self.next_weight() } else { 0 }
+    }
+
+    fn unreserved(&mut self) -> &mut u64 {
+        &mut self.unreserved
+    }
+
+    fn waiting_bytes(&self, pipeline: &Pipeline) -> usize {
+        if pipeline.is_empty() { 0 } else { self.waiting_bytes }
+    }
+
+    fn show(&self, _input_bytes: usize, pipeline: &Pipeline) {
+        if pipeline.is_empty() {
+            self.user.leave();
+        }
+    }
+}
+
+impl Memcached {
+    /// Passes the next request through the gate. Returns `false` if it must wait for the present users.
+    fn check_next(&mut self, pipeline: &Pipeline) -> bool {
+        let (plane, node) = (&self.server.plane, self.server.node.as_ref());
+        let need =
+            || self.next.as_ref().map(|next| self.gate.need(next, plane.reads_stale())).unwrap_or_default();
+        if self.state_check.holds(node, pipeline.read_at, need) {
+            return false;
+        }
+        (self.next, self.is_unchecked) = (self.next.take().map(|request| self.gate.pass(request)), false);
+        if let Some((line, value)) = self.parser.text.take() {
+            self.show_to_monitors(&line, value.as_deref());
+        }
+        true
+    }
+
+    /// Waits for the present users, or lets the next request fail.
+    async fn wait_for_state(&mut self) {
+        self.user.leave();
+        let Err(failure) = self.state_check.wait(self.server.node.as_ref()).await else { return };
+        (self.is_unchecked, self.parser.text) = (false, None);
+        match self.next {
+            // The reply of an operation depends on its form.
+            Some(Request::One(..)) => self.unready = Some(failure),
+            _ => self.next = Some(Request::Refuse(failure_text(&failure, false).into())),
+        }
+    }
+
+    /// Returns the memory that the next request will need.
+    fn next_weight(&self) -> u64 {
+        match &self.next {
+            Some(Request::One(operation, _)) => weight_of_operation(operation),
+            Some(Request::Fetch(fetch)) => {
+                let bytes = fetch.keys.bytes();
+                weight_of((bytes / SHORT_KEY_BYTES).min(self.server.front_end.limits.pipeline_max), 0, bytes)
+            }
+            _ => 0,
+        }
+    }
+
+    /// Returns whether the next request is an operation on a key.
+    fn has_operation(&self) -> bool {
+        self.fetch.is_some() || matches!(self.next, Some(Request::One(..)))
+    }
+
+    /// Returns whether the next request needs a newer numbering of the databases.
+    fn waits_for_numbering(&self) -> bool {
+        self.has_operation() && self.unready.is_none() && !self.database.enter(&self.user)
+    }
+
+    /// Starts an operation on the stored key of its key.
+    fn submit_stored(&mut self, mut operation: Operation, follows: bool) -> Ticket {
+        if let Action::IfVersion(version, _) | Action::Recache(Recache { version, .. }) =
+            &mut operation.action
+        {
+            *version = stored_version(*version, self.database.version_offset());
+        }
+        let namespace = self.database.namespace();
+        let checked = match self.database.is_plain() {
+            true => namespace.check(&operation.key),
+            false => namespace.stored_key(&operation.key).map(|stored| operation.key = stored),
+        };
+        match self.unready.take().or_else(|| checked.err().map(|error| Failure::Refused(error.to_string()))) {
+            Some(failure) => Ticket::Ready(Err(failure)),
+            None => self.server.plane.submit(if follows { following(operation) } else { operation }),
+        }
+    }
+
+    /// Shows the next request, which has this text, unless it is rejected or has a password.
+    fn show_to_monitors(&self, line: &[u8], value: Option<&[u8]>) {
+        let Some(request) = &self.next else { return };
+        if matches!(
+            request,
+            Request::LogIn { .. } | Request::Refuse(_) | Request::Close(_) | Request::Foreign(_)
+        ) {
+            return;
+        }
+        let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+        let args = std::iter::once(Self::NAME.as_bytes()).chain(words).chain(value);
+        monitor::record(self.server.plane.monitors(), monitor::line(0, self.gate.peer(), args));
+    }
+
+    /// Starts the read of the retrieval's next key.
+    fn fetch_next(&mut self, pipeline: &mut Pipeline) -> ControlFlow<Halt> {
+        let Some(fetch) = &mut self.fetch else { return ControlFlow::Continue(()) };
+        let (writes, cas) = (fetch.touch.is_some(), fetch.cas);
+        let Some(key) = fetch.keys.first() else {
+            self.fetch = None;
+            if pipeline.is_empty() {
+                pipeline.answered += 1;
+                self.write_end(pipeline);
+            } else {
+                pipeline.push(0, 1, Waiting::End);
+            }
+            return ControlFlow::Continue(());
+        };
+        if must_wait(pipeline, key, writes, cas) {
+            return ControlFlow::Break(Halt::MustWait);
+        }
+        if let Some(key) = fetch.keys.next() {
+            let (operation, shape) = fetch.operation(key);
+            self.submit(operation, shape, pipeline);
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Starts an operation. Writes its reply if it is complete and the next one; otherwise queues it.
+    fn submit(&mut self, operation: Operation, shape: Shape, pipeline: &mut Pipeline) {
+        let counter = match &operation.action {
+            Action::Delete => &mut pipeline.tally.deletes,
+            action if action.writes() && shape.writes() => &mut pipeline.tally.sets,
+            _ => &mut pipeline.tally.gets,
+        };
+        *counter += 1;
+        let follows = !operation.action.writes() && pipeline.bars(&operation.key, false);
+        let (key, writes) = (KeyHash::of(&operation.key), follows || operation.action.writes());
+        let weight = weight_of_operation(&operation);
+        let mut ticket = self.submit_stored(operation, follows);
+        if pipeline.is_empty() && settle(&mut ticket) {
+            pipeline.answered += 1;
+            return self.write_answer(answer_of(ticket), &shape, pipeline);
+        }
+        // A completed operation blocks no other, so it needs no claim.
+        let mut claims = 0;
+        if let Ticket::Waiting { ordered, .. } = &ticket {
+            pipeline.claims.push(key, writes, *ordered);
+            claims = 1;
+        }
+        if pipeline.is_empty() {
+            self.waiting_bytes = 0;
+        }
+        self.waiting_bytes += ticket.bytes();
+        pipeline.push(claims, 1, Waiting::One(ticket, shape, weight));
+    }
+
+    fn add_line(&mut self, line: Bytes, pipeline: &mut Pipeline) {
+        if pipeline.is_empty() {
+            pipeline.answered += 1;
+            self.write_line(&line, pipeline);
+        } else {
+            pipeline.push(0, 1, Waiting::Line(line));
+        }
+    }
+
+    fn write_answer(&mut self, answer: Answer, shape: &Shape, pipeline: &mut Pipeline) {
+        let mut answer = of_only_step(answer);
+        if let (offset @ 1.., Ok(outcome)) = (self.database.version_offset(), &mut answer) {
+            outcome.renumber(&|version| version.wrapping_add(offset));
+        }
+        let of_retrieval = matches!(shape, Shape::Value { .. });
+        if of_retrieval && self.failed {
+            return;
+        }
+        if let Some(counter) = answer.as_ref().ok().and_then(|outcome| shape.counter(outcome)) {
+            self.server.front_end.stats.count_for_memcached(counter);
+        }
+        self.failed = self.writer(pipeline).reply(answer, shape) && of_retrieval;
+    }
+
+    fn write_line(&self, line: &[u8], pipeline: &mut Pipeline) {
+        if !line.is_empty() {
+            self.writer(pipeline).line(line);
+        }
+    }
+
+    fn write_end(&mut self, pipeline: &mut Pipeline) {
+        // The error already ended the reply of a failed retrieval.
+        if !std::mem::take(&mut self.failed) {
+            self.writer(pipeline).line(b"END");
+        }
+    }
+
+    fn writer<'a>(&self, pipeline: &'a mut Pipeline) -> Writer<'a> {
+        let now_ms = self.server.plane.cluster_ms();
+        Writer { out: &mut pipeline.output, tally: &mut pipeline.tally, now_ms }
+    }
+}
+
+fn weight_of_operation(operation: &Operation) -> u64 {
+    weight_of(1, 0, operation.key.len() + operation.action.bytes() as usize)
+}
+
+/// Returns whether an operation has to wait for one in flight. A read that does not show the version may
+/// follow writes that have their place.
+fn must_wait(pipeline: &Pipeline, key: &[u8], writes: bool, shows_version: bool) -> bool {
+    pipeline.bars(key, writes) && (writes || shows_version || pipeline.bars(key, true))
+}
+
+/// Returns whether the reply to a read may show the version of its record.
+fn shows_version(shape: &Shape) -> bool {
+    !matches!(shape, Shape::MetaValue(reply) if !reply.echoes.contains(&Echo::Cas))
+}

@@ -1,0 +1,95 @@
+//! Moves Sentinel clients to their new master.
+//!
+//! Jedis and go-redis wait for `+switch-master`, so each node publishes it to those of its subscribers whose
+//! master has changed. Most other clients ask whenever they connect, so a node that is cut off closes their
+//! connections. A client asks on one connection, perhaps to another node, and works on others: only its host
+//! links them. So the nodes report these hosts to each other.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caskade_base::host::instant;
+use caskade_commands::flags;
+
+use super::referrals::CUT_OFF_AFTER;
+use super::switch::announce_present;
+use super::table::TABLE;
+use crate::resp::state::ServerState;
+
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Pause between two reports of hosts to the other nodes.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Age below which a connection may stem from a referral whose report has not reached a node that is cut off.
+const UNREPORTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Follows the lease of this node and the states of the others.
+pub(in crate::resp) async fn watch(server: &ServerState) -> ! {
+    tokio::select! {
+        biased;
+        never = follow_lease(server) => never,
+        never = follow_masters(server) => never,
+        never = report_hosts(server) => never,
+    }
+}
+
+async fn follow_lease(server: &ServerState) -> ! {
+    // Checks are counted, so that a process that was frozen gets the same time to renew its lease.
+    let mut missed = 0_u128;
+    loop {
+        if server.node.leased_epoch().is_some() {
+            server.referrals.note_lease();
+            missed = 0;
+        } else {
+            missed += 1;
+        }
+        // One check later, so that the clients which got the last referrals have connected.
+        if missed == CUT_OFF_AFTER.as_millis() / CHECK_EVERY.as_millis() + 1 {
+            disconnect(server);
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
+}
+
+async fn follow_masters(server: &ServerState) -> ! {
+    *server.referrals.announced.0.lock() = Some(server.node.roster());
+    loop {
+        match announce_present(server) {
+            Some(epoch) => server.node.wait_beyond(epoch).await,
+            None => tokio::time::sleep(CHECK_EVERY).await,
+        }
+    }
+}
+
+async fn report_hosts(server: &ServerState) -> ! {
+    loop {
+        let hosts = server.referrals.take_unreported().await;
+        let words = std::iter::once("referred".to_owned()).chain(hosts.iter().map(IpAddr::to_string));
+        let words = words.map(Bytes::from).collect();
+        if !server.plane.front_ends().tell(words).await.is_empty() {
+            hosts.into_iter().for_each(|host| server.referrals.note_host(host, true));
+        }
+        tokio::time::sleep(REPORT_EVERY).await;
+    }
+}
+
+/// Closes the connections that may be those of Sentinel clients. Readers of stale values and operators keep
+/// theirs, because the node still serves them.
+fn disconnect(server: &ServerState) {
+    if !server.referrals.has_any() {
+        return;
+    }
+    for client in server.clients.all() {
+        let is_young = instant().saturating_duration_since(client.since) < UNREPORTED_WITHIN;
+        let shown = client.shown();
+        let is_served = shown.readonly || is_of_operator(shown.command);
+        if (is_young || server.referrals.has(client.peer.ip())) && !is_served {
+            client.end();
+        }
+    }
+}
+
+/// Returns whether this is a command by which `caskctl` watches or repairs the cluster.
+fn is_of_operator(command: &str) -> bool {
+    command.starts_with("cask.") && TABLE.by_name(command.as_bytes()).is_some_and(|it| it.has(flags::ADMIN))
+}

@@ -1,0 +1,23 @@
+//! `CASK.RECORD key`: value, version, expiry and flags of a key of any type, or null. The value of a
+//! collection is its head, whose checksums cover all elements. So tools compare a collection of any size by
+//! one read.
+
+use caskade_kv::Action;
+
+use super::context::{Context, Handled, Reply};
+use crate::resp::parser::Args;
+use crate::resp::reply::Shape;
+
+/// `CASK.RECORD key`
+pub(super) fn record(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    // Moments need protocol 2, as collections and this action do.
+    let has_types = context.server.plane.moments().are_offered();
+    let action = if context.server.driver.has_paged_strings() {
+        Action::ReadWhole
+    } else if has_types {
+        Action::ReadRecord
+    } else {
+        Action::Read
+    };
+    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Record(context.server.plane.correction())))
+}

@@ -1,0 +1,237 @@
+//! Lists and counts the keys of a database: as they are stored, or as a transaction has left them so far.
+//!
+//! A transaction sees its own writes over the stored keys, which it does not lock. Invariant: all runs of a
+//! script get the same stored keys for the same question, so a repeated run finds the keys of the first one.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caskade_api::glob;
+use caskade_base::databases::{Namespace, name_of};
+use caskade_base::pool::{Grant, Pool, READ_COPIES, Share};
+use caskade_data::{Listing, Plane, Reach, Workspace};
+use caskade_kv::collection::Kind;
+use caskade_kv::{CURSOR_MAX, Entry, Failure, ScanPage};
+
+use super::bodies::abort;
+use crate::resp::reply::{Refusal, Room};
+
+/// Maximum keys in a reply of KEYS.
+const KEYS_MAX: usize = 1_000_000;
+/// Keys of one page of a walk.
+const WALK_STEP: usize = 1000;
+/// Keys from which RANDOMKEY chooses.
+const SAMPLE_KEYS: usize = 10;
+
+/// Memory of a key in a list and in its reply, beside its text.
+const KEY_BYTES: u64 = 96;
+/// Upper bounds of the memory for a page whose keys are not known yet: in bytes, and as a part of the pool.
+const PAGE_BYTES_MAX: u64 = 4 << 20;
+const PAGE_PARTS: u64 = 16;
+
+fn memory_of(keys: &[Bytes]) -> u64 {
+    keys.iter().map(|key| KEY_BYTES + READ_COPIES * key.len() as u64).sum()
+}
+
+/// Makes a grant last as long as the keys of a page.
+fn keep(mut page: ScanPage, memory: Grant) -> ScanPage {
+    if let Some(last) = page.keys.last_mut().filter(|_| memory.bytes() > 0) {
+        *last = memory.attach(std::mem::take(last));
+    }
+    page
+}
+
+/// A selection of the keys of one database. Its functions return stored keys.
+#[derive(Clone)]
+pub(super) struct Walk {
+    pub(super) plane: Arc<Plane>,
+    pub(super) reach: Reach,
+    pub(super) listing: Listing,
+    pub(super) pattern: Option<Bytes>,
+    /// Upper bound of the bytes of one list.
+    pub(super) bytes_max: usize,
+    pub(super) pool: Arc<Pool>,
+    /// Whether it runs within a transaction or script, and so must not wait for memory (rule R33).
+    pub(super) has_locks: bool,
+}
+
+impl Walk {
+    /// Returns the selected keys among about `limit` ones from a cursor on.
+    pub(super) async fn page(self, cursor: u64, limit: usize) -> Result<ScanPage, Refusal> {
+        let mut memory = self.pool.grant(Share::Work);
+        let expected = (2 * KEY_BYTES).saturating_mul(limit as u64).min(self.pool.size() / PAGE_PARTS);
+        if expected > self.pool.uncounted() {
+            self.reserve(&mut memory, expected.min(PAGE_BYTES_MAX)).await?;
+        }
+        let page = self.unreserved_page(cursor, limit).await?;
+        memory.set(Some(memory_of(&page.keys)).filter(|bytes| *bytes > self.pool.uncounted()).unwrap_or(0));
+        Ok(keep(page, memory))
+    }
+
+    async fn reserve(&self, memory: &mut Grant, bytes: u64) -> Result<(), Failure> {
+        if self.has_locks && bytes <= self.pool.largest(Share::Work) {
+            memory.set(bytes);
+        }
+        memory.wait_for(bytes).await.map_err(|shortage| shortage.failure(bytes))
+    }
+
+    async fn unreserved_page(&self, cursor: u64, limit: usize) -> Result<ScanPage, Refusal> {
+        let mut page =
+            Box::pin(self.plane.walker().scan_within(self.reach, self.listing, cursor, limit)).await?;
+        page.keys.retain(|key| self.has_name(key));
+        Room::new(self.bytes_max).take_all(&page.keys)?;
+        Ok(page)
+    }
+
+    /// Returns all selected keys, as one page.
+    pub(super) async fn all(self) -> Result<ScanPage, Refusal> {
+        let (mut all, mut room) = (ScanPage::default(), Room::new(self.bytes_max));
+        let (mut memory, mut bytes) = (self.pool.grant(Share::Work), 0);
+        loop {
+            let mut page = self.unreserved_page(all.next, WALK_STEP).await?;
+            room.take_all(&page.keys)?;
+            bytes += memory_of(&page.keys);
+            if bytes > memory.bytes() && !memory.try_set(bytes) {
+                // It must not keep its keys while it waits.
+                (all, room) = (ScanPage::default(), Room::new(self.bytes_max));
+                memory.set(0);
+                let wanted = (2 * bytes).min(self.pool.largest(Share::Work)).max(std::mem::take(&mut bytes));
+                self.reserve(&mut memory, wanted).await?;
+                continue;
+            }
+            // A key may share the buffer of its record.
+            page.keys.iter_mut().for_each(|key| *key = Bytes::copy_from_slice(key));
+            all.keys.extend(page.keys);
+            if all.keys.len() > KEYS_MAX {
+                return Err("ERR more than 1000000 keys match the pattern: use SCAN".into());
+            }
+            all.next = page.next;
+            if all.next == 0 {
+                return Ok(keep(all, memory));
+            }
+        }
+    }
+
+    /// Returns the number of all keys of the database.
+    pub(super) async fn count(self) -> Result<u64, Failure> {
+        match self.reach {
+            Reach::Cluster => self.plane.walker().count_of(self.listing.namespace.stored).await,
+            Reach::OwnPartitions => self.plane.walker().count_own(self.listing.namespace.stored).await,
+        }
+    }
+
+    /// Returns one of the first keys after a random cursor.
+    pub(super) async fn any(self, random: u64) -> Result<Option<Bytes>, Refusal> {
+        let mut search = Search::new(random);
+        while let Some(cursor) = search.cursor {
+            search.advance(self.clone().page(cursor, SAMPLE_KEYS).await?);
+        }
+        Ok(search.found)
+    }
+
+    /// Returns [`Walk::page`] for a transaction. The keys that it has created are on the first page.
+    pub(super) fn page_in(
+        &self,
+        workspace: &mut Workspace,
+        cursor: u64,
+        limit: usize,
+    ) -> Result<ScanPage, Refusal> {
+        let mut page = self.ask(workspace, Some((cursor, limit)), self.clone().page(cursor, limit))?;
+        let is_listed = |entry: Option<&Entry>| self.is_listed(entry, workspace.now_ms());
+        // Also a key that only reads as absent is left out: a loop that deletes all listed keys must end.
+        page.keys.retain(|key| workspace.state(key).is_none_or(is_listed));
+        if cursor == 0 {
+            page.keys.extend(self.written(workspace).filter(|key| !is_listed(workspace.stored(key))));
+        }
+        Ok(page)
+    }
+
+    /// Returns [`Walk::all`] for a transaction.
+    pub(super) fn all_in(&self, workspace: &mut Workspace) -> Result<ScanPage, Refusal> {
+        let mut all = self.ask(workspace, None, self.clone().all())?;
+        let is_listed = |entry: Option<&Entry>| self.is_listed(entry, workspace.now_ms());
+        all.keys.retain(|key| !workspace.has_written(key) && workspace.state(key).is_none_or(is_listed));
+        all.keys.extend(self.written(workspace));
+        Ok(all)
+    }
+
+    /// Returns [`Walk::count`] for a transaction.
+    pub(super) fn count_in(&self, workspace: &mut Workspace) -> Result<u64, Refusal> {
+        let (stored, count) = (self.listing.namespace.stored, self.clone().count());
+        let all = match workspace.is_flushed(stored) {
+            true => 0,
+            false => *workspace.ask(format!("count {stored}").as_bytes(), async { Ok((count.await?, 0)) })?,
+        };
+        let replaced =
+            workspace.written().filter(|key| self.has_name(key) && workspace.stored(key).is_some());
+        Ok(all.saturating_sub(replaced.count() as u64) + self.written(workspace).count() as u64)
+    }
+
+    /// Returns [`Walk::any`] for a transaction.
+    pub(super) fn any_in(&self, workspace: &mut Workspace, random: u64) -> Result<Option<Bytes>, Refusal> {
+        let mut search = Search::new(random);
+        while let Some(cursor) = search.cursor {
+            search.advance(self.page_in(workspace, cursor, SAMPLE_KEYS)?);
+        }
+        Ok(search.found)
+    }
+
+    /// Returns the stored keys of a page, or of all pages. A failure aborts the transaction.
+    fn ask(
+        &self,
+        workspace: &mut Workspace,
+        page: Option<(u64, usize)>,
+        list: impl Future<Output = Result<ScanPage, Refusal>> + Send + 'static,
+    ) -> Result<ScanPage, Refusal> {
+        if workspace.is_flushed(self.listing.namespace.stored) {
+            return Ok(ScanPage::default());
+        }
+        let question = format!("list {:?}", (self.reach, self.listing, &self.pattern, page));
+        let listed = workspace.ask(question.as_bytes(), async {
+            let listed = list.await;
+            let keys = listed.iter().flat_map(|page| &page.keys);
+            let bytes = keys.map(|key| size_of::<Bytes>() + key.len()).sum();
+            Ok((listed, bytes))
+        })?;
+        Arc::unwrap_or_clone(listed).map_err(|refusal| abort(workspace, refusal))
+    }
+
+    /// Returns the selected keys to which a transaction has given a value.
+    fn written(&self, workspace: &Workspace) -> impl Iterator<Item = Bytes> {
+        let is_listed = |key: &&Bytes| self.is_listed(workspace.state(key).flatten(), workspace.now_ms());
+        workspace.written().filter(is_listed).filter(|key| self.has_name(key)).cloned()
+    }
+
+    fn has_name(&self, key: &[u8]) -> bool {
+        Namespace::of(key) == Some(self.listing.namespace)
+            && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name_of(key), false))
+    }
+
+    fn is_listed(&self, entry: Option<&Entry>, now_ms: u64) -> bool {
+        entry.filter(|entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms).is_some_and(|entry| {
+            let flags = Kind::of(entry.user_flags).map_or(0, Kind::flags);
+            self.listing.type_flags.is_none_or(|wanted| wanted == flags)
+        })
+    }
+}
+
+/// The search for a random key: from a random cursor to the end, and then from the beginning.
+struct Search {
+    random: u64,
+    /// `None`: the search has ended.
+    cursor: Option<u64>,
+    has_wrapped: bool,
+    found: Option<Bytes>,
+}
+
+impl Search {
+    fn new(random: u64) -> Self {
+        Self { random, cursor: Some(random & CURSOR_MAX), has_wrapped: false, found: None }
+    }
+
+    fn advance(&mut self, page: ScanPage) {
+        self.found = page.keys.get(self.random as usize % page.keys.len().max(1)).cloned();
+        let is_over = page.next == 0 && std::mem::replace(&mut self.has_wrapped, true);
+        self.cursor = (self.found.is_none() && !is_over).then_some(page.next);
+    }
+}
