@@ -48,83 +48,56 @@
 //! while the store is open; `conflict` finds records that contradict it; `changes` lists what is new
 //! since a version; `embedded` is the interface for a program that embeds the store.
 
-mod active_hints;
-mod background;
-#[doc(hidden)]
-pub mod backlog;
-mod budget;
-mod changes;
 mod clock;
 pub mod cold;
-mod conflict;
 mod core;
 mod data_file;
 mod directory;
 mod embedded;
 mod engine;
 pub mod error;
-mod failure;
-pub mod file_order;
-mod file_scan;
-mod file_stats;
 mod file_system;
 mod format;
-mod format_version;
 #[cfg(any(test, feature = "internals"))]
 #[doc(hidden)]
 pub mod fuzz;
-mod hint_file;
+mod hints;
 pub mod history;
 pub mod inheritance;
 pub mod inspect;
-mod iter;
-#[doc(hidden)]
-pub mod kept_states;
 mod keydir;
-mod length;
-pub mod listed;
 mod log;
 mod merge;
-mod merge_state;
-mod metadata;
 #[cfg(all(feature = "mutations", debug_assertions))]
 pub mod mutation;
 #[cfg(not(all(feature = "mutations", debug_assertions)))]
 mod mutation;
-mod names;
 mod open;
 pub mod options;
-mod ordered;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod parts;
 pub mod past;
-mod probing;
-mod progress;
+mod read_ahead;
 mod record;
 mod recovery;
 pub mod replicated;
-mod reserve;
-mod rounds;
 pub mod scan;
-mod scrub;
 pub mod slots;
 pub mod snapshot;
 pub mod spaces;
 pub mod stats;
 mod stretches;
-mod stripes;
-mod table;
 pub mod task;
 pub mod testing;
 
 pub use crate::embedded::{Batch, Conditional};
 pub use crate::engine::Engine;
+pub use crate::engine::iter::Iter;
 pub use crate::error::{AppendError, OpenError, ReadError, StoreError};
 #[doc(hidden)]
 pub use crate::file_system::uring;
 pub use crate::format::HEAD;
-pub use crate::iter::Iter;
 #[doc(hidden)]
 pub use crate::mutation::{BugSwitch, Flaw, test_stages_copy};
 pub use crate::options::{Options, SyncPolicy};

@@ -7,21 +7,21 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
-use crate::active_hints::ActiveHints;
-use crate::background::Background;
 use crate::core::Core;
+use crate::core::merge_state::Merges;
+use crate::core::stripes::Embedded;
 use crate::data_file::FileTable;
 use crate::directory::Directory;
 use crate::error::{AppendError, OpenError};
 use crate::file_system::FileSystem;
+use crate::hints::active_hints::ActiveHints;
 use crate::history::History;
 use crate::keydir::Keydir;
 use crate::log::Log;
+use crate::merge::background::Background;
 use crate::merge::fit_file_limit;
-use crate::merge_state::Merges;
 use crate::options::Options;
 use crate::recovery::{Recovered, Recovery, recover, set_strays_aside};
-use crate::stripes::Embedded;
 
 /// A store and its background thread. The thread ends before the store is dropped.
 pub(crate) struct OpenStore {
@@ -82,8 +82,8 @@ pub(crate) fn open(
         eras: Mutex::new(eras),
         history,
         active_hints: ActiveHints::default(),
-        names: crate::names::Names::default(),
-        rounds: crate::rounds::Rounds::default(),
+        names: crate::read_ahead::names::Names::default(),
+        rounds: crate::read_ahead::rounds::Rounds::default(),
         replicated,
         options,
         directory,

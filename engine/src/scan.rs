@@ -18,16 +18,16 @@ use crate::cold::{ReadAhead, Upcoming};
 use crate::core::Core;
 use crate::data_file::{Caching, Stored};
 use crate::error::{ReadError, ScanError};
+use crate::keydir::ordered::KeyRun;
+use crate::keydir::table::Entry;
 use crate::keydir::{Listed, position_of};
 use crate::open::OpenStore;
 use crate::options::Index;
-use crate::ordered::KeyRun;
 use crate::record::{Record, Version};
 use crate::slots::{
     PARTITIONS, Partition, RESERVED, all_partitions, is_reserved, partition_of, partition_of_prefix,
 };
 use crate::spaces::{Database, Placement, database_prefix, space_of, stored_key};
-use crate::table::Entry;
 
 /// Number of keys taken from a partition at once: few at first, since a scan may be short; then it doubles.
 const STEP_MIN: usize = 4;

@@ -19,7 +19,7 @@ use crate::directory::{
 use crate::error::{IoError, SnapshotError};
 use crate::file_system::{FileSystem, OpenMode, RealFileSystem};
 use crate::format::marker::{Listed, Marker};
-use crate::progress::Progress;
+use crate::task::progress::Progress;
 
 /// Bytes copied at a time.
 const COPY_BYTES: usize = 1 << 20;

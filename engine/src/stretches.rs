@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use crate::data_file::{FileSlot, FileTable, Location, Stored};
 use crate::keydir::position_of;
-use crate::table::Entry;
+use crate::keydir::table::Entry;
 
 /// Bytes whose transfer takes a cloud volume about as long as one further request.
 pub(crate) const BYTES_PER_COST: u64 = 64 << 10;

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use caskade_engine::listed::{self, files_by_name, snapshot_files, substitute_for_eras};
 use caskade_engine::replicated::Store;
+use caskade_engine::replicated::listed::{self, files_by_name, snapshot_files, substitute_for_eras};
 use caskade_engine::testing::{FileHandle, FileSystem, OpenMode, Space};
 use caskade_engine::{OpenError, Options, Recovery};
 use parking_lot::Mutex;

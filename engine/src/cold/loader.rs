@@ -5,8 +5,8 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use super::Loaded;
 use crate::data_file::{FileTable, LARGE_BYTES, RecordReads};
+use crate::keydir::table::Entry;
 use crate::stretches::is_meant;
-use crate::table::Entry;
 
 /// Returns whether a record of this length is short enough that its load does not hold up a thread.
 pub fn suits_loader(bytes: u64) -> bool {

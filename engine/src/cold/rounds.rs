@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use crate::core::Core;
 use crate::data_file::FileSlot;
+use crate::keydir::table::Entry;
+use crate::read_ahead::rounds::Round;
 use crate::record::Version;
-use crate::rounds::Round;
 use crate::slots::Partition;
 use crate::stretches::{STRETCH_BYTES_MAX, place_of, read_dense};
-use crate::table::Entry;
 
 /// Upper bound of the memory of one round.
 const ROUND_BYTES_MAX: u64 = 64 << 20;

@@ -1,4 +1,4 @@
-//! Decides when a walk reads [names](crate::names) ahead, and how many.
+//! Decides when a walk reads [names](crate::read_ahead::names) ahead, and how many.
 //!
 //! A hint lists a partition in the order of its file. So a walk through one huge partition, or through
 //! scattered expiries, reads all hints for each window. Its windows therefore grow with the store.
@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use crate::core::Core;
-use crate::names::{Filling, KEY_BYTES_MAX, Paid, Sources};
+use crate::keydir::table::Entry;
+use crate::read_ahead::names::{Filling, KEY_BYTES_MAX, Paid, Sources};
 use crate::slots::{Partition, all_partitions};
-use crate::table::Entry;
 
 /// Upper bound of the records of a usual window.
 const WINDOW_RECORDS_MAX: usize = 64 << 10;

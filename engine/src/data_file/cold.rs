@@ -6,10 +6,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Content, DataFile, Direct, FileTable, Location, Stored};
+use super::{Content, DataFile, Direct, FileTable, Location, Stored, probing};
 use crate::file_system::batch::{Read, read_all};
 use crate::file_system::platform;
-use crate::probing;
 
 /// Length from which on filling the page cache costs several times as much as the read itself.
 pub(crate) const LARGE_BYTES: u32 = 32 << 10;

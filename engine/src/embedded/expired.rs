@@ -7,9 +7,9 @@ use std::ops::Range;
 
 use crate::core::Core;
 use crate::keydir::DueCursor;
+use crate::keydir::table::Entry;
 use crate::record::Version;
 use crate::slots::{Partition, all_partitions};
-use crate::table::Entry;
 
 /// Upper bound of the keys of one batch. Their locks are held during one sync.
 const BATCH_KEYS_MAX: usize = 256;

@@ -11,10 +11,10 @@ use crate::format::Era;
 use crate::format::hint::HintEntry;
 use crate::format::standing::Standing;
 use crate::keydir::position_of;
+use crate::keydir::table::Entry;
 use crate::past::sources::{Sources, retry};
 use crate::record::{Record, Version};
 use crate::slots::Partition;
-use crate::table::Entry;
 
 /// Bytes of the tombstones that declare the strays of one comparison void; the next one finds the others.
 const STRAY_BYTES_MAX: u64 = 512 << 10;

@@ -7,17 +7,17 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::place::Place;
 use super::report::{Damage, DamagedKey, DataFileKind, HintState, InspectError, InspectOptions};
+use crate::data_file::file_scan::{Bounds, End};
 use crate::data_file::open_to_read;
 use crate::error::IoError;
-use crate::file_scan::{Bounds, End};
 use crate::file_system::FileHandle;
 use crate::format::hint::{HintEntry, section_entries};
 use crate::format::{FileHeader, Header, Kind, RECORD_HEADER_LEN};
-use crate::hint_file::{HintSource, Sections, Visited, entry_of, scanner_of, visit};
-use crate::progress::Progress;
+use crate::hints::hint_file::{HintSource, Sections, Visited, entry_of, scanner_of, visit};
 use crate::recovery::load::blocks_of;
 use crate::recovery::{Known, MARK_MISSING, QUARANTINED_LISTED_MAX};
 use crate::slots::partition_of;
+use crate::task::progress::Progress;
 
 /// Limit of the keys listed for one damaged stretch.
 const DAMAGED_KEYS_MAX: usize = 100;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::error::{IoError, OpenError, SnapshotError};
 use crate::format::FileKind;
-use crate::progress::Progress;
 use crate::recovery::{QUARANTINED_LISTED_MAX, Quarantined};
+use crate::task::progress::Progress;
 
 /// Options of an inspection.
 #[derive(Clone, Debug, Default)]

@@ -12,10 +12,10 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use super::steps::STEP_SLOTS_MAX;
+use super::table::Entry;
 use super::{Keydir, Slice};
 use crate::record::Version;
 use crate::slots::Partition;
-use crate::table::Entry;
 
 /// Entries of a partition for each entry of a run, and for each note.
 const ENTRIES_PER_LISTED: usize = 16;

@@ -7,12 +7,12 @@ use std::ops::Bound;
 
 use parking_lot::MutexGuard;
 
+use super::table::Entry;
 use super::tables::{Listed, between, end_of_step};
 use super::{Keydir, Slice, position_of};
 use crate::data_file::FileSlot;
 use crate::record::Version;
 use crate::slots::Partition;
-use crate::table::Entry;
 
 /// Upper bound of the slots of a table, or of the ordered keys, that one step examines.
 pub(crate) const STEP_SLOTS_MAX: usize = 16 << 10;

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use super::table::{Entry, SegmentedTable as Table};
 use crate::spaces::Space;
 use crate::stats::{PartitionStats, SpaceStats};
-use crate::table::{Entry, SegmentedTable as Table};
 
 /// The space of the table that every partition has.
 const FIRST: Space = Space::Keys(0);

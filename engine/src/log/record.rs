@@ -9,10 +9,10 @@ use super::chains::Chain;
 use crate::data_file::{Location, Pin};
 use crate::error::AppendError;
 use crate::format::Era;
+use crate::keydir::table::{Entry, Fingerprint};
 use crate::keydir::{Candidate, Keydir, position_of};
 use crate::record::{Record, Version};
 use crate::slots::{Partition, partition_of};
-use crate::table::{Entry, Fingerprint};
 
 /// Callback that receives the result of an append, exactly once.
 pub(crate) type Done = Box<dyn FnOnce(Result<Appended, AppendError>) + Send>;

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::data_file::{DataFile, FileTable, Location, Pin};
 use crate::directory::Directory;
+use crate::directory::reserve::TRIES;
 use crate::error::{AppendError, IoError};
 use crate::file_system::{FileHandle, MAPPING_STEP, WritableMapping};
 use crate::format::{
@@ -19,7 +20,6 @@ use crate::format::{
 };
 use crate::log::record::{Appended, Done};
 use crate::options::{Options, SyncPolicy};
-use crate::reserve::TRIES;
 
 /// Limit in bytes of a preallocation step. A sync of preallocated bytes need not sync a new length.
 const PREALLOCATION_STEP: u64 = 16 << 20;

@@ -13,7 +13,7 @@ use crate::error::IoError;
 use crate::format::hint::section_entries;
 use crate::format::standing::Standing;
 use crate::format::{Era, Parsed};
-use crate::hint_file::{HintSource, write_hint};
+use crate::hints::hint_file::{HintSource, write_hint};
 use crate::history::HistoryFile;
 use crate::recovery::load::blocks_of;
 use crate::slots::partition_of;

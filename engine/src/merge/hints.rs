@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use super::space;
 use crate::core::Core;
 use crate::error::MergeError;
-use crate::hint_file::{HintWritten, write_hint};
+use crate::hints::hint_file::{HintWritten, write_hint};
 
 /// Writes the hints of complete data files that have none, except for the files with the ids `skipped`.
 /// Returns the number of hints written.
@@ -24,7 +24,7 @@ pub(crate) fn write_missing_hints(core: &Core) {
     }
 }
 
-/// The caller holds [`Merges::running`](crate::merge_state::Merges::running).
+/// The caller holds [`Merges::running`](crate::core::merge_state::Merges::running).
 pub(super) fn write_hints_for_lookups(core: &Core) {
     core.merges.are_hints_wanted.store(false, Ordering::Release);
     if let Err(error) = write_hints_now(core, &[]) {

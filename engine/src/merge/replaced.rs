@@ -1,4 +1,4 @@
-//! Copies the replaced records that the [kept states](crate::kept_states) need, before a merge removes them.
+//! Copies the replaced records that the [kept states](crate::history::kept_states) need, before a merge removes them.
 //!
 //! The copies get files of their own, which are dead as soon as the owner has confirmed their successors.
 //! Invariants: a record is judged as late as possible, so a run under steady writes copies hardly any. No
@@ -15,8 +15,8 @@ use crate::data_file::{DataFile, open_to_read};
 use crate::error::{IoError, MergeError};
 use crate::format::hint::{HintEntry, section_entries};
 use crate::format::{Kind, Parsed, bound_of};
-use crate::hint_file::{HintSource, Visited, entry_of};
-use crate::kept_states::{KeptBytes, KeptInFile, KeptStates, ReplacedRecord};
+use crate::hints::hint_file::{HintSource, Visited, entry_of};
+use crate::history::kept_states::{KeptBytes, KeptInFile, KeptStates, ReplacedRecord};
 use crate::keydir::position_of;
 use crate::record::Version;
 use crate::recovery::load::blocks_of;

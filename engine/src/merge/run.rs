@@ -10,17 +10,17 @@ use super::replaced::ReplacedRecords;
 use super::select::reach_of_others;
 use super::space;
 use crate::core::Core;
+use crate::data_file::file_scan::{Bounds, End};
 use crate::data_file::{DataFile, FileSlot, Location, open_to_read};
 use crate::error::MergeError;
-use crate::file_scan::{Bounds, End};
 use crate::file_system::FileHandle;
 use crate::format::{ERAS_REMOVED_MAX, Kind, Parsed, bound_of};
-use crate::hint_file::{Visited, entry_of, scanner_of, visit_next};
+use crate::hints::hint_file::{Visited, entry_of, scanner_of, visit_next};
+use crate::keydir::table::Entry;
 use crate::keydir::{Candidate, position_of};
 use crate::mutation::drops_tombstones_by_age;
 use crate::record::Version;
 use crate::slots::{Partition, all_partitions, partition_of};
-use crate::table::Entry;
 use crate::task::Merged;
 
 /// Bytes read between two checks of the budget.

@@ -13,7 +13,7 @@ use crate::core::Core;
 use crate::data_file::DataFile;
 use crate::error::{AppendError, MergeError};
 use crate::file_system::Space;
-use crate::hint_file::HintSource;
+use crate::hints::hint_file::HintSource;
 
 /// Percent of a file's bytes that are dead, from which on it is merged where space is short or the store is
 /// bloated.

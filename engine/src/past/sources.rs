@@ -12,16 +12,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::active_hints::HINTED_BYTES_MAX;
 use crate::core::Core;
+use crate::data_file::file_scan::Bounds;
 use crate::data_file::open_to_read;
 use crate::error::{IoError, ReadError};
-use crate::file_scan::Bounds;
 use crate::file_system::{FileHandle, passing};
 use crate::format::hint::{HintEntry, section_entries};
 use crate::format::standing::Standing;
 use crate::format::{Bad, Era, FILE_HEADER_LEN, FileHeader, Kind, Parsed};
-use crate::hint_file::{HintSource, Visited, entry_of, scanner_of, visit};
+use crate::hints::active_hints::HINTED_BYTES_MAX;
+use crate::hints::hint_file::{HintSource, Visited, entry_of, scanner_of, visit};
 use crate::keydir::position_of;
 use crate::merge::write_missing_hints;
 use crate::record::{Record, Version};

@@ -13,11 +13,11 @@ use crate::directory::Directory;
 use crate::error::OpenError;
 use crate::format::Bad;
 use crate::format::hint::{HintEntry, SectionHead, section_entries};
-use crate::hint_file::HintSource;
+use crate::hints::hint_file::HintSource;
+use crate::keydir::table::{Entry, Fingerprint};
 use crate::keydir::{Keydir, Sorted, position_of};
 use crate::slots::{PARTITIONS, Partition};
 use crate::spaces::space_of;
-use crate::table::{Entry, Fingerprint};
 
 /// Approximate memory of one block's sections.
 const BLOCK_BYTES: u64 = 32 << 20;

@@ -11,12 +11,12 @@
 use std::path::Path;
 
 use super::{Known, look_at, write_again};
+use crate::data_file::file_scan::Bounds;
 use crate::directory::{Directory, Doubt, Listing, data_name};
 use crate::error::{IoError, OpenError};
-use crate::file_scan::Bounds;
 use crate::file_system::{FileSystem, OpenMode};
 use crate::format::{FileHeader, FileKind, encode_mark};
-use crate::hint_file::{scanner_of, visit};
+use crate::hints::hint_file::{scanner_of, visit};
 
 /// State of a doubt, by the files that exist now.
 pub(crate) enum Verdict {

@@ -6,11 +6,11 @@ use super::Store;
 use crate::cold::{Loaded, Loader, Portion, ReadAhead, next_round};
 use crate::data_file::Caching;
 use crate::error::ReadError;
+use crate::keydir::table::Entry;
 use crate::keydir::{Found, position_of};
 use crate::record::{Record, Version};
 use crate::slots::{Partition, partition_of};
 use crate::spaces::space_of;
-use crate::table::Entry;
 
 /// Records that are left of a copy, and bytes of its page, from which on it reads in bulk.
 const BULK_RECORDS: usize = 256;

@@ -12,9 +12,9 @@ use crate::data_file::Caching;
 use crate::error::ReadError;
 pub use crate::keydir::DueCursor;
 use crate::keydir::Listed;
+use crate::keydir::table::Entry;
 use crate::scan::{self, KeyInfo, KeysPage};
 use crate::slots::{PARTITIONS, Partition};
-use crate::table::Entry;
 
 /// Timers that one step of a count takes under the partition's lock.
 const COUNTED_PER_STEP: usize = 4096;
@@ -175,11 +175,11 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data_file::file_scan::Bounds;
     use crate::data_file::open_to_read;
     use crate::error::IoError;
-    use crate::file_scan::Bounds;
     use crate::format::hint::HintEntry;
-    use crate::hint_file::{Sections, Visited, entry_of, scanner_of, visit};
+    use crate::hints::hint_file::{Sections, Visited, entry_of, scanner_of, visit};
     use crate::inspect::{HintState, InspectOptions, inspect};
     use crate::options::Options;
     use crate::record::Record;

@@ -2,13 +2,13 @@
 
 use super::{LiveEntry, Store};
 use crate::data_file::Stored;
+use crate::keydir::table::Entry;
 use crate::keydir::{DueCursor, Listed};
 use crate::record::Record;
 use crate::scan::POSITION_STEP;
 use crate::slots::Partition;
 use crate::spaces::Space;
 use crate::stretches::{self, STRETCH_BYTES_MAX, has_cold, is_dense, place_of, stretches};
-use crate::table::Entry;
 
 /// Entries that are listed under one lock of the keydir.
 const LISTED_PER_STEP: usize = 1024;

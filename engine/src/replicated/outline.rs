@@ -8,8 +8,8 @@ use super::Store;
 use crate::cold::Loaded;
 use crate::data_file::{Caching, Location};
 use crate::format::{Header, Kind, RECORD_HEADER_LEN};
+use crate::keydir::table::Entry;
 use crate::record::Record;
-use crate::table::Entry;
 
 /// Length of a record up to which reading all of it costs no more.
 const WHOLE_BYTES_MAX: u32 = 8 << 10;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::Store;
 use crate::error::ReadError;
 use crate::format::standing::Standing;
-use crate::kept_states::KeptStates;
+use crate::history::kept_states::KeptStates;
 use crate::keydir::position_of;
 use crate::past::sources::{Place, Sources, retry};
 use crate::record::{InventoryEntry, Record, Version};

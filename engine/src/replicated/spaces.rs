@@ -8,13 +8,13 @@ use super::Store;
 use crate::cold::{ReadAhead, Upcoming};
 use crate::data_file::Caching;
 use crate::error::{ReadError, ScanError};
+use crate::keydir::table::Entry;
 use crate::keydir::{Listed, position_of};
 use crate::record::{Record, Version};
 use crate::scan::{self, KeyInfo, KeysPage, Needed, RangePage, Scope};
 use crate::slots::{Partition, all_partitions, partition_of};
 use crate::spaces::{Database, Placement, Space, space_of};
 use crate::stats::SpaceStats;
-use crate::table::Entry;
 
 /// A live key as the keydir has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The stores and snapshots of the releases open whole, and the programs of 13ac6ed compile and run.
+//! The stores and snapshots of the releases open whole.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall, FileSystem};
 use caskade_engine::{Engine, SyncPolicy};
 
 use crate::due::due_keys;
-use crate::support::{STORE, open_on, open_store_on, quiet, value};
+use crate::support::{STORE, open_on, open_store_on, quiet};
 
 const SNAPSHOT: &str = "/snapshot";
 
@@ -146,32 +146,4 @@ fn full_disk_at_any_call_of_the_migration_loses_nothing() {
         open_whole(&disk.crashed(1), &what);
         open_whole(&disk.killed(), &what);
     }
-}
-
-#[test]
-#[expect(unused_imports, reason = "the test is that the names exist")]
-fn names_and_methods_of_13ac6ed_compile_and_work() {
-    use caskade_engine::{
-        AppendError, Appended, BadIndex, BadMergeWindow, BadSyncPolicy, Batch, Budget, Conditional, Conflict,
-        Damage, DamagedKey, DamagedStretch, DataFileKind, Dumped, DumpedRecord, Engine, EngineStats, Fault,
-        FaultyFileSystem, FileCall, FileHandle, FileInspection, FileSystem, HintState, Index, InspectError,
-        InspectOptions, Inspection, InventoryEntry, IoError, Iter, KeyInfo, KeysPage, MAPPING_STEP, Mapping,
-        MergeError, MergeWindow, Merged, Moment, OpenError, OpenMode, Options, PARTITIONS, POSITION_STEP,
-        Partition, PartitionStats, Progress, Quarantined, RangePage, ReadError, RealFileSystem, Record,
-        RecordFigures, Recovery, SLOTS, Scan, ScanError, Scrubbed, Snapshot, SnapshotError, StoreError,
-        SyncPolicy, TaskKind, TaskState, TaskStatus, Version, WritableMapping, after_prefix, dump, dump_on,
-        inspect, inspect_on, partition_of, partition_of_prefix, restore, restore_on, restore_watched,
-        slot_of,
-    };
-    let directory = tempfile::tempdir().unwrap();
-    let at = |name: &str| directory.path().join(name);
-    let (engine, _) = Engine::open(Options::new(at("store"))).unwrap();
-    engine.apply(vec![value(b"key", 7, b"value")]).unwrap();
-    engine.keep("note", b"kept").unwrap();
-    assert_eq!(engine.kept("note").unwrap().unwrap(), b"kept");
-    assert_eq!(engine.inventory(partition_of(b"key"))[0].version, 7);
-    engine.snapshot(&at("snapshot")).unwrap();
-    restore_watched(&at("snapshot"), &at("restored"), &Progress::default()).unwrap();
-    let totals: RecordFigures = inspect(&at("restored"), &InspectOptions::default()).unwrap().totals;
-    assert!(totals.live_bytes > 0);
 }

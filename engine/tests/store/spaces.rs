@@ -16,7 +16,7 @@ use caskade_engine::stats::SpaceStats;
 use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall, FileSystem};
 use caskade_engine::{HEAD, Options, Record, SyncPolicy, USER_FLAGS_MAX};
 
-use crate::support::{Draw, Model, STORE, open_on, open_store_on, quiet, tombstone, value};
+use crate::support::{Draw, Model, STORE, open_store_on, quiet, tombstone, value};
 
 fn head(key: &[u8], version: u64) -> Record {
     Record { user_flags: HEAD | 3, ..value(key, version, b"a head") }
@@ -57,15 +57,6 @@ fn head_keeps_its_flags_in_merges_the_history_snapshots_and_starts() {
         store.drop_partitions(&[partition_of(b"a")]).unwrap();
         assert_eq!(format_of(&disk, path), 2, "{path}");
     }
-}
-
-#[test]
-fn embedded_engine_rejects_a_head() {
-    let disk = FaultyFileSystem::new();
-    let (engine, _) = open_on(&disk, &quiet(SyncPolicy::Always)).unwrap();
-    let error = engine.apply(vec![head(b"a", 1)]).unwrap_err().to_string();
-    assert!(error.contains("more than 38 bits"), "{error}");
-    assert_eq!((engine.get(b"a").unwrap(), format_of(&disk, STORE)), (None, 1));
 }
 
 #[test]

@@ -202,6 +202,7 @@ impl ClusterSecret {
         (trimmed.len() >= SECRET_BYTES_MIN).then(|| Self { main: trimmed.to_vec(), second: None })
     }
 
+    #[doc(hidden)]
     pub fn expose(&self) -> &[u8] {
         &self.main
     }
@@ -211,6 +212,7 @@ impl ClusterSecret {
         (self.main != second.main).then_some(Self { main: self.main, second: Some(second.main) })
     }
 
+    #[doc(hidden)]
     pub fn expose_second(&self) -> Option<&[u8]> {
         self.second.as_deref()
     }

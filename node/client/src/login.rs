@@ -75,6 +75,7 @@ pub struct Login {
     program: Option<&'static str>,
     /// Whether connections declare their requests as background work.
     is_background: bool,
+    #[doc(hidden)]
     pub surroundings: Option<Arc<dyn Surroundings>>,
 }
 

@@ -5,8 +5,8 @@ use caskade_engine::Record;
 use caskade_kv::collection::{Collection, Element, Head, Kind};
 use caskade_kv::{Correction, NewEntry, Stop};
 
-pub use crate::elements::Elements;
-use crate::elements::unfitting;
+pub use crate::collections::elements::Elements;
+use crate::collections::elements::unfitting;
 use crate::hash::fields;
 pub use crate::hash::fields::fields_due_before;
 use crate::list::layout;

@@ -4,38 +4,27 @@
 //! A family, such as `string`, is one file with its rows, functions and tests. The data plane does not know
 //! this crate: the node passes it [`function`].
 
-pub mod acl;
 pub mod arguments;
-pub mod bit_sets;
-pub mod bits;
 pub mod blocking;
+pub mod collections;
 pub mod content;
-mod counts;
 pub mod double;
 pub mod dump;
-mod elements;
 mod families;
-pub mod flags;
 mod geo;
 mod hash;
 pub mod hyperloglog;
-pub mod inline;
-pub mod keys;
 mod list;
-mod lookups;
-mod pick;
 #[cfg(test)]
 mod read_tests;
-pub mod scan;
 #[cfg(test)]
 mod series_tests;
 mod set;
-pub mod set_options;
 pub mod sort;
 mod sorted_set;
-mod spec;
+pub mod spec;
 mod stream;
-mod string;
+pub mod string;
 pub mod testing;
 
 pub use self::families::{all, function};
@@ -43,9 +32,9 @@ pub use self::spec::{Command, Kind, Scope, Spec};
 
 /// The words of a row.
 pub mod row {
-    pub use crate::acl;
-    pub use crate::flags::*;
-    pub use crate::keys::*;
     pub use crate::spec::Scope::{Cluster, Connection, Node};
+    pub use crate::spec::acl;
+    pub use crate::spec::flags::*;
+    pub use crate::spec::keys::*;
     pub use crate::spec::{Command, Kind, Spec, spec};
 }

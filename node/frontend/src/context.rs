@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::limits::ClientLimits;
 use super::security::Security;
 use super::stats::Stats;
-use super::threads::ClientThreads;
+use crate::connection::threads::ClientThreads;
 
 /// Statistics, limits and security, which all front ends of a node share.
 #[derive(Clone, Debug)]

@@ -10,42 +10,23 @@
 //! it on its connection (`order`); every buffer is bounded (`connection_memory`).
 
 pub mod access;
-mod arrival;
-mod batched;
-mod blocked;
 pub mod bugs;
-mod capacity;
-mod certificate;
-mod client_stream;
 pub mod clients;
-mod connection;
-mod connection_memory;
+pub mod connection;
 pub mod context;
-mod databases;
-mod depth;
-mod error_codes;
-pub mod flush;
+pub mod databases;
 pub mod http;
 pub mod limits;
 pub mod memcached;
 mod monitor;
 pub mod node;
-mod order;
-mod pipeline;
-mod protocol;
-mod read_ahead;
 pub mod resp;
 mod rows;
 pub mod script;
 pub mod security;
-mod server;
-mod shared_state;
-pub mod slowlog;
 pub mod starting;
 pub mod stats;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
-pub mod threads;
-pub mod tls;

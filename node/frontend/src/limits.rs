@@ -42,7 +42,7 @@ pub struct ClientLimits {
     pub debug_commands: bool,
     /// Bytes of requests and replies in memory now, over all connections.
     pub(super) buffer_bytes: AtomicU64,
-    /// Commands in flight that count in the [budget](super::depth) of the order by key.
+    /// Commands in flight that count in the [budget](crate::connection::depth) of the order by key.
     pub(super) pipelined_by_key: AtomicUsize,
     /// The memory for the requests of the node.
     pub(super) pool: Arc<Pool>,

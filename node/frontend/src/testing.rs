@@ -23,7 +23,7 @@ use super::limits::ClientLimits;
 use super::node::masters::{Candidates, Roster};
 use super::node::{AdminRequest, ClientPlace, ClusterSlots, Node, NodeStats};
 use super::security::Security;
-use super::threads::ClientThreads;
+use crate::connection::threads::ClientThreads;
 
 /// Keys whose primary is the other node.
 const FAR_KEYS: [&str; 9] =

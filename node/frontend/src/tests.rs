@@ -19,8 +19,8 @@ use super::context::FrontEndContext;
 use super::limits::ClientLimits;
 use super::security::Security;
 use super::testing::{self, TestNode};
-use super::tls::{Tls, TlsFiles};
 use super::{memcached, resp};
+use crate::security::tls::{Tls, TlsFiles};
 
 const OUTPUT_MAX: Duration = Duration::from_secs(10);
 
@@ -43,7 +43,7 @@ impl Served {
         let files = TlsFiles { cert, key, ca: None, clients: ClientCertificates::No };
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(made.cert.der().to_vec())).unwrap();
-        let config = ClientConfig::builder_with_provider(super::tls::crypto())
+        let config = ClientConfig::builder_with_provider(crate::security::tls::crypto())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

@@ -30,6 +30,7 @@ mod number;
 mod outcome;
 mod page_request;
 pub mod paged;
+#[doc(hidden)]
 pub mod refusals;
 mod results;
 pub mod staging;

@@ -118,6 +118,7 @@ pub enum TwoPhase {
     /// A [`TwoPhase::Lock`] that does not wait for pending writes, because its transaction's next message
     /// does. Adds their pages to the answer, as an [`Outcome::Pages`], and the partition's newest version, as
     /// an [`Outcome::Set`]. Protocol 3, like all that follow.
+    #[doc(hidden)]
     Acquire {
         keys: Vec<Bytes>,
         /// The places of the keys that the transaction overwrites unread, ascending. They may show as absent.
@@ -129,29 +130,37 @@ pub enum TwoPhase {
     },
     /// Prepares a share for a parallel commit. Only the decider gets the other `participants`. Answers an
     /// [`Outcome::Integer`] that says what the client's reply must wait for, or [`Outcome::Unmet`].
+    #[doc(hidden)]
     Vote { decider: u16, participants: Vec<u16>, share: Share, time_ms: Option<u64> },
     /// A [`TwoPhase::Finish`] after all votes. It reveals the share and unlocks at once, and syncs late.
+    #[doc(hidden)]
     Apply,
     /// Asks whether a partition has voted, and makes sure that it never will if it has not. Answers
     /// [`Outcome::Changed`] or [`Outcome::Unmet`].
+    #[doc(hidden)]
     Poll,
     /// A [`TwoPhase::Resolve`] that aborts a parallel commit without a decision. `Resolve` answers
     /// [`Outcome::Absent`] there.
+    #[doc(hidden)]
     Abort,
     /// Writes pages of a locked collection that no head reaches yet. `shrinks`: the commit will free more.
     /// Answers the earliest time of that commit in the history, or 0, as an [`Outcome::Integer`]; or
     /// [`Outcome::Unmet`].
+    #[doc(hidden)]
     Shadow { share: Share, shrinks: bool },
     /// A [`TwoPhase::Acquire`] that also hides its keys from reads, and waits for their pending writes. So
     /// its transaction can take effect at any moment from then on. Protocol 4.
+    #[doc(hidden)]
     Hide { keys: Vec<Bytes>, blind: Vec<u32>, waits: bool, bytes_max: u64 },
     /// Asks whether all earlier writes of a partition have the copies that `min_replicas_to_write` demands.
     /// Answers [`Outcome::Changed`]. Protocol 6.
+    #[doc(hidden)]
     CheckCopies,
 }
 
 impl TwoPhase {
     /// Returns the message for a transaction with this time in the history.
+    #[doc(hidden)]
     pub fn at(self, time_ms: Option<u64>) -> Self {
         match (self, time_ms) {
             (Self::Prepare { decider, decider_keys, share }, Some(time_ms)) => {
@@ -165,6 +174,7 @@ impl TwoPhase {
     }
 
     /// Returns the time of its transaction in the history, if it has one.
+    #[doc(hidden)]
     pub fn time_ms(&self) -> Option<u64> {
         match self {
             Self::PrepareAt { time_ms, .. } | Self::CommitAt { time_ms, .. } => Some(*time_ms),
@@ -183,9 +193,11 @@ impl TwoPhase {
     }
 
     /// The mark of a deleted key's place in a request for locks. An earlier release finds no such place.
+    #[doc(hidden)]
     pub const DELETED: u32 = 1 << 31;
 
     /// Returns whether it asks for locks.
+    #[doc(hidden)]
     pub fn locks(&self) -> bool {
         matches!(self, Self::Lock { .. } | Self::Acquire { .. } | Self::Hide { .. })
     }

@@ -2,7 +2,7 @@
 //!
 //! Rejects a quote that is not closed, or that is closed in the middle of a word.
 
-use caskade_commands::inline;
+use caskade_commands::arguments::inline;
 use redis::Cmd;
 
 /// A command and its arguments.

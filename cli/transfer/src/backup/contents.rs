@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use caskade_engine::OpenError;
 use caskade_engine::error::SnapshotError;
 use caskade_engine::inspect::{InspectError, Inspection, Sample};
-use caskade_engine::listed::{Hints, files_by_name, snapshot_files};
+use caskade_engine::replicated::listed::{Hints, files_by_name, snapshot_files};
 use caskade_engine::replicated::{InventoryEntry, Store};
 use caskade_engine::slots::{Partition, all_partitions};
 use caskade_engine::spaces::is_internal;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use caskade_api::advice::quoted;
 use caskade_engine::inspect::Sample;
-use caskade_engine::listed::snapshot_files;
+use caskade_engine::replicated::listed::snapshot_files;
 
 use super::contents;
 use super::description::{Description, is_sealed, sort_by_time};

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use caskade_api::Status;
-use caskade_engine::listed::{MARKER, files_by_name};
 use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
+use caskade_engine::replicated::listed::{MARKER, files_by_name};
 use caskade_engine::{OpenError, Options, SyncPolicy};
 
 use super::contents::difference;

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use anyhow::Context as _;
-use caskade_engine::listed::{MARKER, files_by_name, snapshot_files};
+use caskade_engine::replicated::listed::{MARKER, files_by_name, snapshot_files};
 
 use super::contents::difference;
 use super::description::Description;

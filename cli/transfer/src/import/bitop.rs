@@ -2,8 +2,8 @@
 //!
 //! The sources are read one at a time, so that memory does not grow with their number.
 
-use caskade_commands::bit_sets::SetOperation;
-use caskade_commands::bits::bitwise;
+use caskade_commands::string::bit_sets::SetOperation;
+use caskade_commands::string::bits::bitwise;
 use caskade_kv::Bitwise::{self, Not};
 use caskade_kv::combine_bits;
 

@@ -21,8 +21,8 @@ use std::str::FromStr;
 use bytes::Bytes;
 use caskade_api::dump;
 use caskade_commands::arguments::{Unit, expire_condition, integer};
-use caskade_commands::bits;
-use caskade_commands::set_options::{Grammar, SetOptions};
+use caskade_commands::string::bits;
+use caskade_commands::string::set_options::{Grammar, SetOptions};
 use caskade_kv::{Action, At, Condition, Deadline, Effect, Field, FieldAction, Overflow, Stop, evaluate};
 
 use self::dialect::Dialect;

@@ -97,6 +97,7 @@ pub struct Status {
 /// The relation between the main and second cluster secrets of two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[doc(hidden)]
 pub enum SecretsMatch {
     Same,
     /// The main secret of each is the second one of the other.

@@ -11,16 +11,16 @@ use crate::host::Host;
 /// Files that start tasks and threads, and how many starts each has. Every start is a part, contained, or of
 /// a task whose end nothing depends on.
 const STARTS: [(&str, usize); 16] = [
-    ("engine/src/log.rs", 1),
-    ("engine/src/background.rs", 1),
+    ("engine/src/log/mod.rs", 1),
+    ("engine/src/merge/background.rs", 1),
     ("node/frontend/src/http/mod.rs", 1),
     ("node/frontend/src/memcached/state.rs", 1),
-    ("node/frontend/src/starting.rs", 1),
+    ("node/frontend/src/starting/mod.rs", 1),
     // The work of one request: if it ends without a reply, that client gets an error.
     ("node/data/src/route/driver/inputs.rs", 1),
     // Not contained: they end when their work is done, or by a panic, which ends the node.
-    ("node/frontend/src/server.rs", 2),
-    ("node/frontend/src/threads.rs", 3),
+    ("node/frontend/src/connection/server.rs", 2),
+    ("node/frontend/src/connection/threads.rs", 3),
     ("node/base/src/host.rs", 4),
     ("node/config/src/logging/mod.rs", 1),
     ("node/cluster/src/net/link.rs", 1),

@@ -18,7 +18,7 @@ use caskade_kv::{Correction, Event, Flaw, Reply, Stop, View};
 
 use super::order;
 use crate::arguments::{arg, ok};
-use crate::elements::{Elements, unfitting};
+use crate::collections::elements::{Elements, unfitting};
 
 pub(super) const VALUES: usize = 0;
 const DEADLINES: usize = 1;

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use caskade_kv::{Stop, View};
 
+use crate::arguments::counts::at_least;
 use crate::arguments::{Unit, arg, integer, invalid_expiry, is, wrong_arity};
-use crate::counts::at_least;
 
 /// Latest deadline of a field, in milliseconds since 1970.
 pub(crate) const DEADLINE_MS_MAX: u64 = (1 << 46) - 1;

@@ -5,8 +5,8 @@ use caskade_kv::{Event, Reply, Stop, View};
 
 use super::layout::{End, List, range};
 use super::open;
+use crate::arguments::counts::{at_least, signed};
 use crate::arguments::{arg, check_count, is, number, syntax_error};
-use crate::counts::{at_least, signed};
 
 /// A search for the occurrences of an element.
 struct Search {

@@ -6,9 +6,9 @@ use caskade_kv::{Event, Reply, Stop, View};
 use indexmap::IndexSet;
 
 use super::{bulks, has, members, ordered};
+use crate::arguments::counts::{NO_KEYS, at_least, check_bytes, check_whole};
 use crate::arguments::{arg, check_count, is, number, syntax_error};
-use crate::counts::{NO_KEYS, at_least, check_bytes, check_whole};
-use crate::lookups::preloading;
+use crate::collections::lookups::preloading;
 
 /// A way to combine sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use caskade_kv::{Reply, Stop};
 
+use crate::arguments::counts::check_bytes;
 use crate::arguments::{check_count, integer, is, syntax_error};
-use crate::counts::check_bytes;
 use crate::double;
 
 /// A string, or a field of a hash, that a pattern names for an element.

@@ -7,10 +7,10 @@ use indexmap::IndexMap;
 
 use super::change::store;
 use super::members::{Scored, SortedSet, listed, sort};
+use crate::arguments::counts::{SORT_WEIGHT, at_least};
 use crate::arguments::{arg, check_count, integer, is, number, syntax_error};
-use crate::counts::{SORT_WEIGHT, at_least};
+use crate::collections::lookups::preloading;
 use crate::double;
-use crate::lookups::preloading;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {

@@ -5,8 +5,8 @@ use caskade_kv::collection::name_of;
 use caskade_kv::{Event, Reply, Stop, View};
 
 use super::members::{Order, Scored, SortedSet, listed};
+use crate::arguments::counts::{NO_KEYS, NOT_POSITIVE, at_least};
 use crate::arguments::{arg, is, number, syntax_error};
-use crate::counts::{NO_KEYS, NOT_POSITIVE, at_least};
 use crate::double;
 
 /// The options of ZADD.

@@ -14,9 +14,10 @@ use bytes::Bytes;
 use caskade_kv::collection::{Collection, Element, Item, Kind, Tree};
 use caskade_kv::{Event, PAGES_READ_BYTES_MAX, Reply, Stop, View};
 
-use crate::counts::check_part;
-use crate::elements::{Elements, unfitting};
-use crate::{double, scan};
+use crate::arguments::counts::check_part;
+use crate::collections::elements::{Elements, unfitting};
+use crate::collections::scan;
+use crate::double;
 
 const ORDER: usize = 0;
 const INDEX: usize = 1;

@@ -7,7 +7,7 @@ use caskade_kv::collection::{Collection, Element, Item, unpack};
 
 use super::id::Id;
 use super::state::{ADDED, ALL, Consumer, ENTRIES, Group, Pending, Stream};
-use crate::elements::{Elements, unfitting};
+use crate::collections::elements::{Elements, unfitting};
 
 fn entry(Item { key, value }: Item) -> Result<Element, Stop> {
     let texts = unpack(&value).ok_or(Stop::Damaged)?;

@@ -14,8 +14,8 @@ use caskade_kv::collection::Anchor;
 
 use super::hand::with_serving;
 use crate::cells::{Cells, PrimaryState};
+use crate::maintenance::survey::{Survey, Surveyed};
 use crate::partition::Gate as _;
-use crate::survey::{Survey, Surveyed};
 
 /// Anchors and scraps of one step.
 const STEP_ROOTS: usize = 64;

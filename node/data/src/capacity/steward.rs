@@ -20,7 +20,7 @@ use super::hand::{Hand, with_serving};
 use super::ladder::{Growth, Ladder};
 use super::message::{Holding, Report, Round};
 use crate::cells::{Cells, PrimaryState};
-use crate::clean::whole_copies;
+use crate::maintenance::clean::whole_copies;
 use crate::partition::{Census, OLDEST, READ, Rank, Unseen};
 use crate::shared::Accounts;
 

@@ -20,10 +20,10 @@ use super::permits::Permits;
 use super::reconciler::Reconciler;
 use super::transfer::{Compared, CopyError, RETRY_PAUSE, Sent, Transfers, unexpected};
 use crate::cells::Cells;
+use crate::maintenance::tasks::TaskBoard;
 use crate::message::{BulkAction, BulkAnswer};
 use crate::partition::DataBug;
 use crate::shared::{RESUME_PAUSE_MS, Shared};
-use crate::tasks::TaskBoard;
 
 /// Upper bound of the passes over the data files in which one copy takes part; it reads the rest by position.
 const PASSES_MAX: u32 = 4;

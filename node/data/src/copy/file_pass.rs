@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use caskade_engine::Record;
-use caskade_engine::file_order::RecordId;
+use caskade_engine::replicated::file_order::RecordId;
 use caskade_engine::slots::PARTITIONS;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};

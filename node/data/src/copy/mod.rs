@@ -30,6 +30,7 @@ mod reconciler;
 mod regain;
 mod rejoin;
 mod repair;
+pub(crate) mod reservations;
 mod restage;
 mod settle;
 mod transfer;

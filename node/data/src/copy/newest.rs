@@ -10,8 +10,8 @@ use caskade_engine::replicated::InventoryEntry;
 
 use super::listing::Stretch;
 use super::transfer::{Compared, CopyError, Transfer, Transfers, unexpected};
+use crate::cells::receive::NEWEST_MAX;
 use crate::message::{BulkAction, BulkAnswer};
-use crate::receive::NEWEST_MAX;
 
 /// Live keys from which on the list of a partition takes several messages.
 const MANY_KEYS: u64 = 16 << 10;

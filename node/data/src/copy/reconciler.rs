@@ -29,10 +29,10 @@ use super::transfer::{
 };
 use crate::cells::Cells;
 use crate::look_back::LookBack;
+use crate::maintenance::tasks::TaskBoard;
 use crate::message::{BULK_BYTES, BulkAction, BulkAnswer};
 use crate::partition::{DataBug, Follower, Phase, version};
 use crate::shared::Shared;
-use crate::tasks::TaskBoard;
 
 /// Interval of the checks whether the appends of former roles have ended, and cluster time is known.
 const APPENDS_PAUSE: Duration = Duration::from_millis(5);

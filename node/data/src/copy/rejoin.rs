@@ -44,13 +44,13 @@ use super::restage::{Staged, records_for};
 use super::transfer::{CopyError, POSITIONS_PER_ASK, Transfer, Transfers};
 use crate::cells::{Cells, PrimaryState};
 use crate::heal::names::shown;
+use crate::maintenance::tasks::{TaskBoard, Work};
 use crate::partition::{
     Doubt, Origin, PrimaryEvent, is_journal, is_slot, journal_key, keys_of_paged_shares, keys_of_shares,
     keys_of_staged_shares, locked_keys, record, term_of, united, version, without_writes,
 };
 use crate::recovery::{LocalKey, MergeRule, MergeVerdict, RecordVersion, TombstoneHorizon, head_of};
 use crate::shared::Shared;
-use crate::tasks::{TaskBoard, Work};
 
 /// Upper bound of the keys in conflict that the event names.
 const NAMED_MAX: usize = 10;

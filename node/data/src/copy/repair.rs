@@ -16,8 +16,8 @@ use caskade_engine::slots::{PARTITIONS, all_partitions};
 use super::copier::Copier;
 use super::transfer::Sent;
 use crate::cells::Role;
+use crate::maintenance::tasks::Work;
 use crate::partition::Phase;
-use crate::tasks::Work;
 
 impl Copier {
     /// Compares each partition once per `repair_interval_ms`; never returns.

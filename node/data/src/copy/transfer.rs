@@ -16,12 +16,12 @@ use caskade_kv::Effect;
 use tokio::sync::oneshot;
 
 use super::lacking::Lacking;
+use crate::cells::receive::keys_at;
 use crate::cells::{Cells, PrimaryState};
 use crate::message::{
     Bulk, BulkAction, BulkAnswer, MESSAGE_BYTES_MAX, ReplicationFrame, read_replication_answer,
 };
 use crate::partition::{AssignedFollower, DataBug, PrimaryEvent, Rejection, record, version};
-use crate::receive::keys_at;
 use crate::shared::Shared;
 
 /// Positions whose keys one message requests.

@@ -16,8 +16,8 @@ use caskade_engine::spaces::{Space, is_alarm};
 use caskade_kv::{Action, Operation, Tuning, answer_alarm};
 
 use super::pass::Wave;
+use crate::cells::execute::{Executed, Readable};
 use crate::cells::{Cells, Reply};
-use crate::execute::{Executed, Readable};
 
 /// Number of the due alarms from which on a walk may pay.
 pub(super) const ALARMS_MIN: u64 = 32;

@@ -17,8 +17,8 @@ use caskade_engine::spaces::{is_alarm, is_receipt};
 use caskade_kv::{Action, Failure, Once, Operation, Outcome, Purpose, Tuning, answer_alarm};
 use tokio::sync::oneshot;
 
+use crate::cells::execute::Executed;
 use crate::cells::{Cells, Reply};
-use crate::execute::Executed;
 
 /// Due records that one step reads. One write removes about so many keys.
 const PAGE_RECORDS: usize = 256;

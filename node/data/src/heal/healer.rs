@@ -23,11 +23,11 @@ use tokio::sync::oneshot;
 
 use super::missing::Missing;
 use super::names::{owner_of, shown};
-use crate::ask::damaged;
 use crate::cells::Cells;
+use crate::maintenance::tasks::{TaskBoard, Work};
 use crate::message::Answer;
+use crate::peers::ask::damaged;
 use crate::shared::Shared;
-use crate::tasks::{TaskBoard, Work};
 
 /// Upper bound of the records restored at once.
 const RESTORES_MAX: usize = 16;

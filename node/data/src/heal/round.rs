@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 
 use caskade_api::backlog::Backlog;
 use caskade_base::mutation::{Mutation, planted};
-use caskade_engine::backlog::FileBytes;
+use caskade_engine::replicated::backlog::FileBytes;
 
-use crate::numbers;
+use crate::shared::numbers;
 
 const MAGIC: [u8; 8] = *b"CASKSCR1";
 /// Bytes of the magic and the checksum.

@@ -15,7 +15,7 @@ use caskade_engine::replicated::{DamagedStretch, Scrubbed};
 
 use super::healer::Healer;
 use super::round::{Place, Round};
-use crate::tasks::Work;
+use crate::maintenance::tasks::Work;
 
 /// Name of the engine's metadata entry with the progress of the round.
 const NAME: &str = "scrub";

@@ -11,7 +11,7 @@ use caskade_base::id::{Epoch, NodeId, Partition};
 use caskade_cluster::state::{ClusterState, Replica, ReplicaRole};
 
 use super::{AT_ONCE, NOT_YET, Period};
-use crate::numbers;
+use crate::shared::numbers;
 
 /// Name of the engine's metadata entry with the former periods of the copies that may be promoted.
 pub(super) const NAME: &str = "history-of-bases";

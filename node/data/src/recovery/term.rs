@@ -6,7 +6,7 @@ use caskade_base::id::{NodeId, Partition};
 use caskade_cluster::state::absence::{Absences, TermStart};
 use caskade_cluster::state::reassembly::Reassembly;
 use caskade_cluster::state::{ClusterState, Tail};
-use caskade_engine::kept_states::KeptStates;
+use caskade_engine::history::kept_states::KeptStates;
 
 use super::ids::RecordVersion;
 use super::strays::WaitReason;

@@ -6,7 +6,7 @@
 use caskade_base::id::{NodeId, Partition};
 use caskade_cluster::state::ClusterState;
 use caskade_cluster::state::absence::Absences;
-use caskade_engine::kept_states::KeptStates;
+use caskade_engine::history::kept_states::KeptStates;
 
 use super::ids::RecordVersion;
 use crate::partition::DataBug;

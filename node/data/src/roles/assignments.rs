@@ -22,8 +22,8 @@ use caskade_engine::slots::PARTITIONS;
 use parking_lot::Mutex;
 
 use super::follow::Roles;
-use crate::numbers;
 use crate::partition::{Assignment, term_of, version};
+use crate::shared::numbers;
 
 /// Name of the engine's metadata entry with the epochs.
 const NAME: &str = "assignments";

@@ -12,10 +12,9 @@ use caskade_engine::replicated::Store;
 use caskade_engine::slots::PARTITIONS;
 use parking_lot::Mutex;
 
-use crate::numbers;
 use crate::partition::DataBug;
 use crate::recovery::{RecordVersion, WholeState};
-use crate::shared::Shared;
+use crate::shared::{Shared, numbers};
 
 /// Name of the engine's metadata entry.
 const NAME: &str = "whole-states";

@@ -16,6 +16,7 @@ mod lease;
 mod limits;
 mod memory;
 mod notices;
+pub(crate) mod numbers;
 mod pause;
 mod probation;
 mod progress;
@@ -82,10 +83,10 @@ use caskade_cluster::state::{Change, ClusterState};
 use caskade_kv::Functions;
 use caskade_kv::collection::InnerPages;
 
-use super::listeners::Listeners;
-use super::notify::Notifications;
-use super::numbers::read_metadata;
+use self::numbers::read_metadata;
 use crate::partition::{SEQUENCE_MAX, version};
+use crate::subscribers::listeners::Listeners;
+use crate::subscribers::notify::Notifications;
 
 /// Part of the pool that pending writes may fill before background work waits.
 const PENDING_PARTS: u64 = 16;

@@ -19,10 +19,10 @@ use parking_lot::Mutex;
 
 use super::owners::Owners;
 use super::pace::{PAUSE_US_MIN, STEP_ROOTS, STRETCH_PAUSE_US, pause_of_freeing_us};
+use crate::cells::execute::Readable;
 use crate::cells::{Cells, Reply};
-use crate::execute::Readable;
+use crate::maintenance::survey::{ROOTS_MIN, Survey, Surveyed, tree_in};
 use crate::partition::Owned;
-use crate::survey::{ROOTS_MIN, Survey, Surveyed, tree_in};
 
 /// Roots whose listing for a survey costs about as much as one cold read.
 const ROOTS_PER_READ: u64 = 256;

@@ -17,9 +17,9 @@ use caskade_kv::Failure;
 use tokio::time::Instant;
 
 use super::walker::Walker;
-use crate::ask::damaged;
 use crate::message::{Answer, ChangesQuery, NewRecords, Request};
 use crate::partition::version;
+use crate::peers::ask::damaged;
 
 /// Bytes of records after which a page ends.
 const PAGE_BYTES: u64 = 256 << 10;

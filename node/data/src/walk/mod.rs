@@ -5,6 +5,7 @@
 
 mod changes;
 mod empty;
+pub(crate) mod key_range;
 mod range;
 mod scan;
 mod shares;

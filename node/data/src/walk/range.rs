@@ -16,10 +16,10 @@ use caskade_engine::spaces::home_of;
 use caskade_kv::{ActionError, Failure};
 use tokio::time::Instant;
 
+use super::key_range::KeyRange;
 use super::walker::Walker;
-use crate::ask::damaged;
-use crate::key_range::KeyRange;
 use crate::message::{Answer, Request};
+use crate::peers::ask::damaged;
 
 /// Pause before a page is requested again because a partition was not served.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);

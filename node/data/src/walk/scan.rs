@@ -15,9 +15,9 @@ use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
 
 use super::walker::{Reach, Walker};
-use crate::ask::damaged;
 use crate::message::{Answer, Listing, Request};
 use crate::partition::DataBug;
+use crate::peers::ask::damaged;
 
 /// Bits of a SCAN cursor that hold the position within a partition. With the bits of the partition they are
 /// 53, the precision of a double: clients in JavaScript and PHP read cursors as doubles.

@@ -6,8 +6,9 @@
 use std::sync::LazyLock;
 
 use caskade_api::sorting::IndexSort;
-pub use caskade_commands::keys::KeyAccess;
-use caskade_commands::{Spec, acl, flags};
+use caskade_commands::Spec;
+pub use caskade_commands::spec::keys::KeyAccess;
+use caskade_commands::spec::{acl, flags};
 
 use super::categories::Categories;
 use crate::rows;

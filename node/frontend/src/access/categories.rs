@@ -1,6 +1,6 @@
 //! Redis's categories of commands, as a set of bits.
 
-pub use caskade_commands::acl::NAMES;
+pub use caskade_commands::spec::acl::NAMES;
 
 /// A set of categories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl Categories {
 
 #[cfg(test)]
 mod tests {
-    use caskade_commands::acl;
+    use caskade_commands::spec::acl;
 
     use super::*;
 

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use caskade_commands::{Kind, Spec, acl, flags};
+use caskade_commands::spec::{acl, flags};
+use caskade_commands::{Kind, Spec};
 
 use crate::rows;
 use crate::stats::Calls;

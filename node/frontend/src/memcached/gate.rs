@@ -13,7 +13,7 @@ use caskade_kv::{Action, Operation};
 use super::reply::Shape;
 use super::request::{Mode, Request, refuse};
 use crate::access::{Access, Asked, KeyAccess, Login, LoginError, Session};
-use crate::shared_state::Need;
+use crate::connection::shared_state::Need;
 
 /// Session of a connection, and the checks on its requests.
 pub(super) struct Gate {

@@ -20,20 +20,21 @@ use super::reply::{Echo, Shape, Writer, failure_text};
 use super::request::{Fetch, Foreign, Request};
 use super::state::{ServerState, flush};
 use super::{listing, stats};
+use crate::connection::order::{KeyHash, following, of_only_step};
+use crate::connection::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
+use crate::connection::protocol::{Accepted, ClientProtocol, Halt};
+use crate::connection::server;
+use crate::connection::shared_state::StateCheck;
 use crate::context::FrontEndContext;
 use crate::databases::Selected;
 use crate::databases::continuity::stored_version;
+use crate::monitor;
 use crate::node::Node;
-use crate::order::{KeyHash, following, of_only_step};
-use crate::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
-use crate::protocol::{Accepted, ClientProtocol, Halt};
-use crate::shared_state::StateCheck;
-use crate::{monitor, server};
 
 /// Length of a short key in a retrieval, by which the number of its keys is estimated.
 const SHORT_KEY_BYTES: usize = 8;
 
-type Pipeline = crate::pipeline::Pipeline<Waiting>;
+type Pipeline = crate::connection::pipeline::Pipeline<Waiting>;
 
 /// Serves memcached clients of `node` on `listener`, with the limits and the security of `context`, until
 /// `stopping` is `true` or its sender is dropped; then waits for the connections to end, and cancels a

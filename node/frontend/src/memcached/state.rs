@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 
 use crate::context::FrontEndContext;
 use crate::databases::Selected;
-use crate::flush::flush_database;
+use crate::databases::flush::flush_database;
 use crate::node::Node;
 
 /// State that all memcached connections share.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::VERSION;
 use super::reply::failure_text;
 use super::state::ServerState;
-use crate::capacity::limit_of;
+use crate::databases::capacity::limit_of;
 
 /// Lines of figures.
 #[derive(Default)]

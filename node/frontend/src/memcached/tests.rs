@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use super::protocol::Memcached;
 use super::state::ServerState;
 use crate::connection::Connection;
+use crate::connection::protocol::{Accepted, Place};
 use crate::limits::ClientLimits;
-use crate::protocol::{Accepted, Place};
 use crate::testing::{self, TestNode, ask};
 
 /// The version of a partition's first write: term 1, sequence 1.

@@ -16,7 +16,7 @@ use super::parser::OwnedArgs;
 use super::watched::Watched;
 use super::written::Written;
 use crate::access::Session;
-use crate::blocked::OwnBlocked;
+use crate::clients::blocked::OwnBlocked;
 use crate::clients::{Clients, Guard};
 use crate::databases::Selected;
 use crate::monitor::ScriptLines;

@@ -3,7 +3,7 @@
 //! Rejects what the parser rejects of a client that has not logged in.
 
 use bytes::BytesMut;
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 
 use super::commands::TABLE;
 use super::parser::{Args, Batch, Bounds, Parser};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caskade_api::dump;
 use caskade_base::documents::{Document, DocumentName};
 use caskade_base::id::Epoch;
-use caskade_commands::inline;
+use caskade_commands::arguments::inline;
 use parking_lot::Mutex;
 
 use super::reply::Refusal;

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::Command;

@@ -10,8 +10,8 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use caskade_base::pool::weight_of;
-use caskade_commands::inline;
-use caskade_commands::keys::Arguments;
+use caskade_commands::arguments::inline;
+use caskade_commands::spec::keys::Arguments;
 use caskade_kv::parse_integer;
 
 use crate::limits::ClientLimits;

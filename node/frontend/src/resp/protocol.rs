@@ -33,15 +33,15 @@ use super::state::ServerState;
 use super::waiting::{Counted, Waiting, What};
 use crate::clients::Pause;
 use crate::clients::departure::Departure;
+use crate::connection::pipeline::{Pending, answer_of};
+use crate::connection::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
+use crate::connection::shared_state::StateCheck;
 use crate::context::FrontEndContext;
 use crate::databases::Selected;
 use crate::node::Node;
-use crate::pipeline::{Pending, answer_of};
-use crate::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
-use crate::shared_state::StateCheck;
 use crate::stats::{Ended, Tally};
 
-type Pipeline = crate::pipeline::Pipeline<Waiting>;
+type Pipeline = crate::connection::pipeline::Pipeline<Waiting>;
 
 /// Redis's text, with the names of Caskade's settings.
 const PROTECTED: &str = "-DENIED Caskade is running in protected mode because protected mode is enabled and \

@@ -23,8 +23,8 @@ use caskade_kv::{
 
 use super::encoder::{Encoder, Protocol};
 use super::lcs::Lcs;
-use crate::order::{of_only_step, of_steps};
-use crate::pipeline::LARGE_BYTES;
+use crate::connection::order::{of_only_step, of_steps};
+use crate::connection::pipeline::LARGE_BYTES;
 use crate::stats::Tally;
 
 /// Longest value that Redis keeps within its object.

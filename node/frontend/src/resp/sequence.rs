@@ -18,9 +18,9 @@ use super::parser::{Args, OwnedArgs};
 use super::reply::{Refusal, is_failure};
 use super::state::ServerState;
 use super::waiting::Waiting;
-use crate::order::{Claims, KeyHash};
-use crate::pipeline::Pipeline;
-use crate::protocol::Halt;
+use crate::connection::order::{Claims, KeyHash};
+use crate::connection::pipeline::Pipeline;
+use crate::connection::protocol::Halt;
 
 /// Bytes of arguments from which on a slice takes no further command.
 const SLICE_BYTES_MAX: usize = 1 << 20;

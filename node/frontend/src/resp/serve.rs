@@ -13,13 +13,12 @@ use super::commands;
 use super::protocol::Resp;
 use super::state::ServerState;
 use crate::clients::departure::Probe;
-use crate::connection::{Connection, stopped};
+use crate::connection::protocol::{Accepted, ClientProtocol, Place};
+use crate::connection::{Connection, server, stopped};
 use crate::context::FrontEndContext;
 use crate::databases::release_abandoned;
 use crate::node::Node;
-use crate::protocol::{Accepted, ClientProtocol, Place};
 use crate::security::Held;
-use crate::server;
 
 /// Serves Redis clients of `node` on `listener`, with the limits and the security of `context`, until
 /// `stopping` is `true` or its sender is dropped; then waits for the connections to end. Takes over the

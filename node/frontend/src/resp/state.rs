@@ -24,7 +24,7 @@ use crate::bugs::FrontEndBug;
 use crate::clients::Clients;
 use crate::context::FrontEndContext;
 use crate::node::Node;
-use crate::slowlog::SlowLog;
+use crate::stats::slowlog::SlowLog;
 
 /// Attempts of a change of a document while other clients change it, too.
 const TRIES_MAX: usize = 20;

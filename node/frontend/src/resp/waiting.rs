@@ -16,7 +16,7 @@ use super::caching::Seen;
 use super::encoder::{Encoder, Protocol};
 use super::reply::{Gather, Later, Shape, abandoned_task, encode_many, encode_one};
 use super::state::ServerState;
-use crate::pipeline::{LONG_REPLY_BYTES, PendingReply, answer_of, poll_settled, settle};
+use crate::connection::pipeline::{LONG_REPLY_BYTES, PendingReply, answer_of, poll_settled, settle};
 use crate::stats::Tally;
 
 /// A command as the statistics and the slow log see it.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use caskade_data::recovery::{FormerLookup, ListedRecord, RecordVersion};
 use caskade_engine::Record;
-use caskade_engine::kept_states::{KeptStates, ReplacedRecord};
+use caskade_engine::history::kept_states::{KeptStates, ReplacedRecord};
 use caskade_engine::replicated::digest_of;
 
 /// The names of the keys.

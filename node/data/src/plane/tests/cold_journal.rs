@@ -7,7 +7,7 @@ use caskade_engine::slots::{partition_of, reserved_key};
 
 use super::*;
 use crate::cells::Reply;
-use crate::execute::Executed;
+use crate::cells::execute::Executed;
 use crate::partition::journal_key;
 
 const READERS: [&str; 6] = ["request", "deletion", "job", "expiry", "feed", "upkeep"];

@@ -11,7 +11,7 @@ fn read_all(plane: &Plane, keys: &[&'static str]) -> Vec<Ticket> {
 }
 
 /// Returns the results that a primary has at once.
-fn results_at_once(plane: &Plane, operations: &[Operation]) -> Vec<Option<kv::Answer>> {
+fn results_at_once(plane: &Plane, operations: &[Operation]) -> Vec<Option<caskade_kv::Answer>> {
     match plane.router.read_for_peer(operations) {
         Answer::Read(results) => results,
         other => panic!("{other:?}"),
@@ -79,7 +79,7 @@ async fn primary_stops_at_the_limit_of_bytes_and_always_answers_the_first_read()
 async fn primary_gives_no_result_for_a_write_nor_for_a_read_that_must_wait() {
     let machine = Stopping::after(u64::MAX, 100);
     let plane = alone_on(&FaultyFileSystem::new(), &machine);
-    set(&plane, "expired", 1, ExpiryPolicy::Until(kv::Deadline::In(10))).await;
+    set(&plane, "expired", 1, ExpiryPolicy::Until(caskade_kv::Deadline::In(10))).await;
     machine.readings_left.store(0, Ordering::SeqCst);
     let write = Operation { action: Action::Add(1), ..read() };
     let absent = Some(Ok(Outcome::Entry(None)));

@@ -8,7 +8,7 @@ use crate::message::Answer;
 
 const EMFILE: i32 = 24;
 
-async fn increment(plane: &Plane) -> kv::Answer {
+async fn increment(plane: &Plane) -> caskade_kv::Answer {
     plane.submit(Operation { key: "key".into(), action: Action::Add(1) }).wait().await
 }
 

@@ -24,8 +24,8 @@ use super::cold_queue::{Cold, Job, named_keys, needs_no_values};
 use super::own_loads;
 use super::router::Router;
 use crate::cells::Reply;
-use crate::cold_bookkeeping::keys_to_load;
-use crate::execute::{Executed, Readable};
+use crate::cells::cold_bookkeeping::keys_to_load;
+use crate::cells::execute::{Executed, Readable};
 use crate::partition::{READ_BYTES_MAX, entry, is_journal};
 use crate::route::shape::as_transaction;
 

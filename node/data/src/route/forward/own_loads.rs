@@ -19,7 +19,7 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::cold_queue::{Job, transaction_of};
 use super::router::Router;
-use crate::execute::Readable;
+use crate::cells::execute::Readable;
 
 /// Upper bound of the operations that wait for the start of their load. More go to the reader threads.
 const UNSTARTED_MAX: usize = 4096;

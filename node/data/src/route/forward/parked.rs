@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::cells::execute::Executed;
 use crate::cells::{Cells, Reply};
-use crate::execute::Executed;
 use crate::partition::DataBug;
 
 /// Upper bound of the parked commands of one partition, and of its parked requests for locks.

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 
 use super::forwards::{Forwards, Receive};
 use super::outbox::{CALL_KEYS_MAX, Order, Outbox};
+use crate::cells::execute::Executed;
+use crate::cells::metering::has_room_for;
 use crate::cells::{Cells, Reply};
-use crate::execute::Executed;
 use crate::message::{Answer, MESSAGE_BYTES_MAX, Request};
-use crate::metering::has_room_for;
 use crate::shared::Shared;
 
 /// Bytes of values after which a primary executes no further read of a call.

@@ -18,8 +18,8 @@ use super::outbox::Call;
 use super::router::{Attempt, Copies, Router, is_sent_once, read_answer};
 use super::runs::Receiver;
 use crate::cells::Reply;
-use crate::execute::Executed;
-use crate::gathered::Share;
+use crate::cells::execute::Executed;
+use crate::cells::gathered::Share;
 use crate::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::route::shape::as_transaction;
 

@@ -7,8 +7,8 @@ use caskade_base::id::NodeId;
 use caskade_cluster::net::{Class, wire};
 use tokio::sync::oneshot;
 
+use crate::cells::metering::{has_room_for, keep_seen};
 use crate::message::{Answer, MESSAGE_BYTES_MAX, Request};
-use crate::metering::{has_room_for, keep_seen};
 use crate::partition::{Looks, Seen};
 use crate::route::forward::outbox::{Order, Outbox};
 use crate::route::forward::router::Router;

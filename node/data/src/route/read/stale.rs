@@ -18,8 +18,8 @@ use caskade_kv::{
 use tokio::sync::oneshot;
 
 use super::reader::Reader;
-use crate::ask::damaged;
 use crate::partition::{check_size, entry, only_outcome};
+use crate::peers::ask::damaged;
 use crate::route::shape::as_transaction;
 
 type Read<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Record>, ReadError>;

@@ -1,7 +1,7 @@
 //! The checks before a command runs or is queued.
 
 use caskade_base::databases::Namespace;
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 use caskade_data::behind_failure;
 use caskade_engine::slots::{partition_of, slot_of};
 

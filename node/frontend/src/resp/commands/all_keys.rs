@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use caskade_base::databases::{Namespace, name_of};
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 use caskade_data::{Listing, Reach};
 use caskade_kv::collection::Kind;
 use caskade_kv::{Failure, ScanPage};
@@ -16,7 +16,7 @@ use super::context::{Context, Handled, Within, later};
 use super::databases;
 use super::errors::{integer, syntax_error};
 use super::walk::Walk;
-use crate::flush::{flush, flush_database};
+use crate::databases::flush::{flush, flush_database};
 use crate::resp::encoder::Encoder;
 use crate::resp::number::parse_u64;
 use crate::resp::parser::Args;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caskade_commands::bit_sets::SetOperation;
+use caskade_commands::string::bit_sets::SetOperation;
 use caskade_data::Workspace;
 use caskade_kv::{Action, Answer, Condition, ExpiryPolicy, Failure, Operation, Outcome, Step};
 

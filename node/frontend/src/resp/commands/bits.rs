@@ -1,7 +1,7 @@
 //! Commands on the bits of values.
 
-use caskade_commands::bit_sets::SetOperation;
-use caskade_commands::bits::{self, INVALID_OFFSET};
+use caskade_commands::string::bit_sets::SetOperation;
+use caskade_commands::string::bits::{self, INVALID_OFFSET};
 use caskade_kv::{Action, BitRange, BitRangeUnit, Bitwise, Field, REDIS_STRING_BYTES, Step};
 
 use super::context::{Context, Handled, Reply};

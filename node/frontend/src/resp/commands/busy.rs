@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 
 use super::command::Command;
 use super::context::Context;

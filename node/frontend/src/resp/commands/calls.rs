@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_base::exchange::Ticket;
 use caskade_commands::arguments::is;
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 use caskade_data::{SharedWorkspace, Workspace};
 use caskade_kv::Outcome;
 use futures::FutureExt as _;

@@ -3,8 +3,9 @@
 use std::ops::Deref;
 
 pub(super) use caskade_commands::Kind;
-use caskade_commands::bit_sets::SetOperation;
-use caskade_commands::{Spec, flags};
+use caskade_commands::Spec;
+use caskade_commands::spec::flags;
+use caskade_commands::string::bit_sets::SetOperation;
 use caskade_engine::slots::partition_of;
 use caskade_kv::Call;
 

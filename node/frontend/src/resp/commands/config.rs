@@ -17,7 +17,7 @@ use super::errors::syntax_error;
 use super::other_nodes::{self, EVENTS};
 use super::parameter::{AUTO, Parameter, Target};
 use super::sources::{refresh, share};
-use crate::capacity::limit_of;
+use crate::databases::capacity::limit_of;
 use crate::resp::parser::{Args, OwnedArgs};
 use crate::resp::reply::Refusal;
 use crate::resp::state::ServerState;

@@ -12,7 +12,7 @@ use super::bodies::{self, Compute, Computed, encoded};
 use super::collected::Collected;
 use super::command::CommandTable;
 use super::untouched;
-use crate::order::following;
+use crate::connection::order::following;
 use crate::resp::client::Client;
 use crate::resp::encoder::Encoder;
 pub(super) use crate::resp::reply::Later;

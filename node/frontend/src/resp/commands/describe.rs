@@ -2,7 +2,7 @@
 
 use caskade_api::glob;
 use caskade_commands::Scope;
-use caskade_commands::keys::{KeyPlace, KeySpec, Keys};
+use caskade_commands::spec::keys::{KeyPlace, KeySpec, Keys};
 
 use super::command::{Command, CommandTable, run_subcommand};
 use super::context::{Context, Handled, Reply};

@@ -9,7 +9,7 @@ use caskade_engine::USER_FLAGS_MAX;
 use caskade_kv::{Action, Condition, ExpiryPolicy};
 
 use super::context::{Context, Handled, Reply};
-use crate::pipeline::LARGE_BYTES;
+use crate::connection::pipeline::LARGE_BYTES;
 use crate::resp::parser::Args;
 use crate::resp::reply::Shape;
 

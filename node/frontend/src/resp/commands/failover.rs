@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_base::host::instant;
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 
 use super::referrals::CUT_OFF_AFTER;
 use super::switch::announce_present;

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use super::command::Command;
 use super::context::Context;
 use super::{auth, busy};
-use crate::pipeline::{LARGE_BYTES, OUT_BYTES_MAX};
+use crate::connection::pipeline::{LARGE_BYTES, OUT_BYTES_MAX};
 use crate::resp::client::Replies;
 use crate::resp::parser::{Args, Batch};
 

@@ -16,7 +16,7 @@ use super::config::listens_on;
 use super::context::{Context, Handled, later};
 use super::roles::{followed_master, sentinel_section};
 use crate::access::Denials;
-use crate::capacity::limit_of;
+use crate::databases::capacity::limit_of;
 use crate::limits::ClientLimits;
 use crate::node::{ClientPlace, Node};
 use crate::resp::REDIS_VERSION;

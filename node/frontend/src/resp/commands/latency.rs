@@ -1,7 +1,7 @@
 //! `SLOWLOG` and `LATENCY`: slow commands.
 
 use bytes::Bytes;
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 
 use super::command::Command;
 use super::context::{Context, Handled, Reply};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_api::dump;
 use caskade_commands::dump::DUMP;
-use caskade_commands::keys::Keys;
+use caskade_commands::spec::keys::Keys;
 use caskade_data::Plane;
 use caskade_kv::collection::name_of;
 use caskade_kv::{Action, ActionError, Entry, Failure, Meta, Operation, Outcome, Reply, Step, Transaction};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_base::id::NodeId;
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 use caskade_data::{Absence, MONITORS_MAX, Monitor, Sighting};
 
 use super::command::{Command, CommandTable};

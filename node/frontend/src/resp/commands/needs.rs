@@ -4,15 +4,15 @@
 //! rights. An operator can always log in, inspect the node, and take over.
 
 use caskade_base::documents::MIN_REPLICAS;
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 
 use super::command::Command;
 use super::parameter::Parameter;
 use super::table::TABLE;
+use crate::connection::shared_state::Need;
 use crate::resp::client::Client;
 use crate::resp::parser::Args;
 use crate::resp::state::ServerState;
-use crate::shared_state::Need;
 
 /// Returns the need of a client's next command.
 #[cold]

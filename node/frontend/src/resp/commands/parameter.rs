@@ -11,7 +11,7 @@ use caskade_config::{Changes, HISTORY_BYTES_MAX, HISTORY_KEEP_S_MAX, SETTINGS, S
 use caskade_kv::{EventClasses, parse_integer};
 
 use crate::resp::thresholds::{Threshold, Thresholds};
-use crate::slowlog::{ENTRIES_MAX, SlowLog};
+use crate::stats::slowlog::{ENTRIES_MAX, SlowLog};
 
 /// Longest value of a parameter, in bytes.
 const PARAMETER_BYTES_MAX: usize = 1024;

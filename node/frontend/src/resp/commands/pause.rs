@@ -3,7 +3,7 @@
 //! Invariant: no command that starts during a pause of writes changes a key. So a script waits unless it is
 //! known to be read-only.
 
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 
 use super::command::Command;
 use super::scripting::read_only;

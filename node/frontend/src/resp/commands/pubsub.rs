@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_base::channels::{Delivery, Message, Subscriber, TOPICS_MAX, Topic};
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 use caskade_data::Part;
 
 use super::bodies::encoded;
@@ -158,7 +158,7 @@ fn confirm(to: &mut Encoder<'_>, what: &str, topic: Option<&Topic>, kind: &Topic
 pub(in crate::resp) fn write(delivery: &Delivery, to: &mut Encoder<'_>) -> Option<Bytes> {
     write_head(delivery, to);
     let text = &delivery.message.text;
-    if text.len() >= crate::pipeline::LARGE_BYTES {
+    if text.len() >= crate::connection::pipeline::LARGE_BYTES {
         to.begin_bulk(text.len());
         return Some(text.clone());
     }

@@ -5,8 +5,8 @@ use caskade_base::host::instant;
 
 use super::errors::{integer, syntax_error, wrong_subcommand};
 use crate::access::Access;
-use crate::blocked::Unblock;
 use crate::clients::Registered;
+use crate::clients::blocked::Unblock;
 use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 use crate::resp::state::ServerState;

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, submit_for};
 use super::untouched;
-use crate::order::{following, of_steps};
+use crate::connection::order::{following, of_steps};
 use crate::resp::encoder::Encoder;
 use crate::resp::reply::{Gather, Refusal, Room, encode_many, is_failure, write_error};
 use crate::resp::state::ServerState;

@@ -20,7 +20,7 @@ use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, Within};
 use super::errors::unfitting;
 use crate::access::Asked;
-use crate::order::of_only_step;
+use crate::connection::order::of_only_step;
 use crate::resp::encoder::Protocol;
 use crate::resp::parser::Args;
 use crate::resp::reply::{Refusal, Room, Shape, encode_one};

@@ -22,7 +22,7 @@ use crate::resp::reply::Refusal;
 use crate::resp::state::ServerState;
 use crate::resp::thresholds::Thresholds;
 use crate::resp::tuned::Tuned;
-use crate::slowlog::SlowLog;
+use crate::stats::slowlog::SlowLog;
 
 /// Source of a value that CONFIG SET gave.
 const BY_CLIENT: &str = "CONFIG SET, until this node stops";

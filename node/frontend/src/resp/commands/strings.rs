@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use caskade_commands::arguments::Unit;
-use caskade_commands::set_options::{Grammar, SetOptions, comparison};
+use caskade_commands::string::set_options::{Grammar, SetOptions, comparison};
 use caskade_kv::{Action, Comparison, Condition, Deadline, ExpiryPolicy, Fresh, Operation, Step};
 
 use super::context::{Context, Handled, Reply};

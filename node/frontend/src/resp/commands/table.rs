@@ -3,7 +3,8 @@
 use std::sync::LazyLock;
 
 use caskade_api::sorting::IndexSort;
-use caskade_commands::{Spec, flags};
+use caskade_commands::Spec;
+use caskade_commands::spec::flags;
 
 use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{

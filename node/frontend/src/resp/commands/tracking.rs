@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_base::databases::name_of;
 use caskade_base::tracking::{Inbox, Invalid, PREFIXES_MAX, Tracker};
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 
 use super::command::{Command, Kind};
 use super::context::{Context, GoOn, Handled, Reply};

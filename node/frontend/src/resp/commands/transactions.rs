@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use caskade_base::host::Heavy;
 use caskade_base::pool::{Grant, Share, weight_of};
-use caskade_commands::flags;
+use caskade_commands::spec::flags;
 use caskade_engine::slots::slot_of;
 use caskade_kv::{Failure, STEPS_MAX};
 use futures::FutureExt as _;
@@ -24,8 +24,8 @@ use super::context::{Context, GoOn, Handled, Later, Reply, Within};
 use super::errors::cross_slot;
 use super::{all_keys, audit, auth, monitor};
 use crate::access::Session;
+use crate::connection::pipeline::LONG_REPLY_BYTES;
 use crate::databases::Selected;
-use crate::pipeline::LONG_REPLY_BYTES;
 use crate::resp::client::{Executed, Queue};
 use crate::resp::encoder::{Encoder, Protocol};
 use crate::resp::parser::{Args, OwnedArgs};

@@ -7,8 +7,8 @@ use caskade_base::exchange::Ticket;
 use caskade_kv::{Action, Answer, Operation, Outcome, Step, Transaction};
 use tokio::sync::oneshot;
 
-use crate::capacity::limit_of;
-use crate::order::of_only_step;
+use crate::connection::order::of_only_step;
+use crate::databases::capacity::limit_of;
 use crate::resp::state::ServerState;
 
 /// Returns whether the nodes note the uses of the keys in a database.

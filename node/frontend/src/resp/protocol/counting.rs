@@ -6,8 +6,7 @@ use bytes::Bytes;
 
 use super::{Args, Command, Counted, Fate, Pipeline, Resp, TABLE};
 use crate::resp::now_ms;
-use crate::slowlog;
-use crate::stats::{Ended, Tally};
+use crate::stats::{Ended, Tally, slowlog};
 
 impl Resp {
     /// Counts a command that was read at `since` and completes now.

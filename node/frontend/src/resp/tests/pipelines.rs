@@ -1,7 +1,7 @@
 //! Pipelines whose answers arrive in another order than their commands.
 
 use super::*;
-use crate::pipeline::LARGE_BYTES;
+use crate::connection::pipeline::LARGE_BYTES;
 
 /// The arguments of CASK.ORDER.
 const ORDERS: [&str; 2] = ["ALL", "KEY"];

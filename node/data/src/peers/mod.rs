@@ -1,0 +1,9 @@
+//! Questions to other nodes, and the answers to theirs, apart from replication and copies.
+
+pub(crate) mod ask;
+pub(crate) mod authorize;
+pub(crate) mod durability;
+pub(crate) mod front_ends;
+pub(crate) mod probe;
+pub(crate) mod serve;
+pub(crate) mod uses;

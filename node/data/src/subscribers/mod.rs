@@ -1,0 +1,7 @@
+//! Messages to subscribers, and to clients that cache values, on all nodes.
+
+pub(crate) mod listen;
+pub(crate) mod listeners;
+pub(crate) mod notify;
+pub(crate) mod publish;
+pub(crate) mod publishers;

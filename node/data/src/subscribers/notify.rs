@@ -1,0 +1,127 @@
+//! Keyspace notifications: messages to the subscribers on all nodes about the events of published writes.
+//!
+//! Only the primary of a key sends them, once all copies have the write. A message reaches another node once
+//! at most, in the order of the events of its key; nothing waits for that.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+
+use bytes::Bytes;
+use caskade_base::channels::Message;
+use caskade_base::id::NodeId;
+use caskade_cluster::state::ClusterState;
+use caskade_kv::{EventClasses, KeyEvent};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::publishers::Publishers;
+use crate::partition::DataBug;
+use crate::shared::Shared;
+
+/// The events that clients are notified of, for the keys that this node is primary of.
+#[derive(Debug, Default)]
+pub struct Notifications {
+    classes: AtomicU16,
+    /// Whether only the subscribers of this node get them.
+    are_local: AtomicBool,
+    /// The notifications and other messages that nodes have missed.
+    pub(crate) gaps: Gaps,
+}
+
+impl Notifications {
+    /// Returns the selected events.
+    pub fn classes(&self) -> EventClasses {
+        EventClasses::from_bits(self.classes.load(Ordering::Relaxed))
+    }
+
+    /// Replaces the selected events, for the operations that begin after it.
+    pub fn select(&self, classes: EventClasses) {
+        self.classes.store(classes.bits(), Ordering::Relaxed);
+    }
+
+    /// Sets whether only the subscribers of this node get its events.
+    pub fn set_local(&self, are_local: bool) {
+        self.are_local.store(are_local, Ordering::Relaxed);
+    }
+}
+
+/// Messages that did not arrive.
+#[derive(Debug, Default)]
+pub(crate) struct Gaps {
+    /// For each member with a gap that is not reported yet, the time of the newest message that it missed.
+    pub(crate) missed: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The time of the newest message, and the state whose members have got it or have a gap.
+    newest: Mutex<Option<(Instant, Arc<ClusterState>)>>,
+    /// Last reading of the monotonic clock with a lease; `None` once the node counts itself as cut off.
+    pub(crate) leased_at_ms: Mutex<Option<u64>>,
+    /// The newest place of the delivered messages of recent keys. A key's hash selects its slot.
+    pub(crate) places: Mutex<Vec<(u64, u64)>>,
+    pub(crate) publishers: Publishers,
+}
+
+impl Gaps {
+    /// Notes a gap for each new member, which may have had subscribers before this node learned of it.
+    /// `sent_at`: the time of a message that now leaves for the members of this state.
+    pub(crate) fn note_members(&self, state: &Arc<ClusterState>, sent_at: Option<Instant>) {
+        if DataBug::NewMemberMissesSilently.is_planted() {
+            return;
+        }
+        let mut newest = self.newest.lock();
+        if let Some((at, former)) = newest.as_ref().filter(|(_, former)| !Arc::ptr_eq(former, state)) {
+            let joined = state.members.keys().filter(|node| former.member(**node).is_none());
+            joined.for_each(|node| self.note(*node, *at));
+        }
+        *newest = newest.take().map(|(at, _)| at).max(sent_at).map(|at| (at, Arc::clone(state)));
+    }
+
+    /// Notes that a node missed a message which was sent at this time.
+    pub(crate) fn note(&self, node: NodeId, sent_at: Instant) {
+        let mut missed = self.missed.lock();
+        let newest = missed.entry(node).or_insert(sent_at);
+        *newest = sent_at.max(*newest);
+    }
+}
+
+impl Shared {
+    /// Notifies the subscribers of these events. Never blocks.
+    pub(crate) fn notify(self: &Arc<Self>, events: Vec<KeyEvent>) {
+        if events.is_empty() {
+            return;
+        }
+        let (classes, numbering) = (self.notifications.classes(), self.databases.present());
+        for (key, event) in events {
+            let Some((number, key)) = numbering.place_of(&key).map(|(at, name)| (at, key.slice_ref(name)))
+            else {
+                continue;
+            };
+            // Neither the copy of a moving database nor its removal is the work of an application.
+            if numbering.databases.moving().is_some_and(|moving| moving.spare == number) {
+                continue;
+            }
+            let name = Bytes::from_static(event.name().as_bytes());
+            let by_key = classes.by_key().then(|| (channel("keyspace", number, &key), name.clone()));
+            let by_event = classes.by_event().then(|| (channel("keyevent", number, &name), key));
+            for (channel, text) in by_key.into_iter().chain(by_event) {
+                let message = Message { sharded: false, channel, text };
+                if self.notifications.are_local.load(Ordering::Relaxed) {
+                    self.channels.deliver(message);
+                } else {
+                    self.spread(message);
+                }
+            }
+        }
+    }
+
+    /// Returns the other nodes that are up by the committed state.
+    pub(crate) fn others_up(&self) -> Vec<NodeId> {
+        let state = self.state();
+        let others = state.members.keys().filter(|node| **node != self.node && state.is_up(**node));
+        others.copied().collect()
+    }
+}
+
+/// Returns the channel of a key or an event in a database.
+fn channel(kind: &str, database: u16, name: &[u8]) -> Bytes {
+    [format!("__{kind}@{database}__:").as_bytes(), name].concat().into()
+}
