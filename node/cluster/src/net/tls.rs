@@ -61,8 +61,10 @@ impl Tls {
 
     fn of(public: &ed25519::PublicKey, secret: &ed25519::SecretKey) -> Result<Self, Error> {
         let cipher_suites = vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256];
+        // Given the choice, a server asks for P-384, which is slower and takes another round trip.
+        let kx_groups = vec![ring::kx_group::X25519];
         #[expect(deprecated, reason = "ring builds everywhere with only a C compiler: see deny.toml")]
-        let provider = Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() });
+        let provider = Arc::new(CryptoProvider { cipher_suites, kx_groups, ..ring::default_provider() });
         let secret = PrivatePkcs8KeyDer::from([PRIVATE_PREFIX, secret.as_ref()].concat());
         let public = CertificateDer::from([PUBLIC_PREFIX, &public.to_bytes()].concat());
         let key = Arc::new(CertifiedKey::new(vec![public], ring::sign::any_eddsa_type(&secret)?));
