@@ -33,19 +33,23 @@ const FAR_PAUSE: Duration = Duration::from_secs(1);
 const NEAR_PURGE_MS: c_long = 10;
 const FAR_PURGE_MS: c_long = 1000;
 
-/// The numbers of mimalloc's options `arena_eager_commit`, `purge_delay` and `arena_reserve`.
+/// The numbers of mimalloc's options `arena_eager_commit`, `purge_delay`, `arena_reserve` and
+/// `arena_purge_min_size`.
 const EAGER_COMMIT: c_int = 4;
 const PURGE_DELAY: c_int = 15;
 const ARENA_KIB: c_int = 23;
+const PURGE_MIN_KIB: c_int = 44;
 
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
     safe fn mi_option_set(option: c_int, value: c_long);
 }
 
-/// Under an rlimit, makes the allocator map only the memory that it uses, instead of 1 GiB or else 128 MiB at
-/// a time. Must precede the first allocation.
+/// Makes the allocator return freed memory. Under an rlimit, it also maps only the memory that it uses,
+/// instead of 1 GiB or else 128 MiB at a time. Must precede the first allocation.
 pub(crate) fn fit_allocator() {
+    // By default only whole huge pages return, so a full node would stay full after its keys are deleted.
+    mi_option_set(PURGE_MIN_KIB, 64);
     if [Resource::Data, Resource::As].into_iter().any(|resource| getrlimit(resource).current.is_some()) {
         mi_option_set(EAGER_COMMIT, 0);
         mi_option_set(ARENA_KIB, 32 << 10);
