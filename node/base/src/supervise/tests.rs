@@ -50,7 +50,7 @@ fn sources() -> BTreeMap<String, String> {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
             let of_tools = path.ends_with("node/api") || path.ends_with("node/client");
-            if path.is_dir() && name != "tests" && !of_tools {
+            if path.is_dir() && !["tests", "samples"].contains(&name.as_str()) && !of_tools {
                 read(root, &path, sources);
             } else if name.ends_with(".rs") && !NOT_SOURCES.iter().any(|end| name.ends_with(end)) {
                 let text = std::fs::read_to_string(&path).unwrap();
