@@ -29,8 +29,6 @@ const SOON: Duration = Duration::from_secs(20);
 const NOT_PRIMARY: u8 = 2;
 /// First byte of the answer "failed" on the control class.
 const FAILED: u8 = 7;
-/// First byte of the answer "this process can never get a lease".
-const REFUSED_FOR_GOOD: u8 = 8;
 /// First bytes of the answers "no lease yet" and "only a newer incarnation is registered".
 const NOT_YET: u8 = 3;
 const DECLARED_DOWN: u8 = 4;
@@ -276,14 +274,6 @@ async fn operators_see_it(node: &Node, client: &mut caskade_tests::Client) -> Re
         ensure!(count.trim().parse::<u64>()? > 0, "{name}{count}");
     }
     Ok(())
-}
-
-#[test]
-fn old_incarnation_is_refused_for_good_where_no_start_shows_a_restored_directory() {
-    with_cluster(Builder::new(3).arg("--protocol-max", "1"), LIMIT, async |cluster| {
-        let secret = std::fs::read(cluster.secret_file())?;
-        earlier_start_is_refused(cluster, &secret, &[REFUSED_FOR_GOOD]).await
-    });
 }
 
 #[test]

@@ -168,6 +168,17 @@ fn the_files_and_folders_that_rules_name_exist() -> Result<()> {
 }
 
 #[test]
+fn only_the_committed_state_asks_for_protocols_that_every_peer_has() -> Result<()> {
+    let old =
+        Vec::from_iter((1..=caskade_api::PROTOCOL_MIN).map(|version| format!("uses_protocol_{version}")));
+    let found = pieces(|source, piece| {
+        let name = old.iter().find(|name| has_word(&piece.text, name))?;
+        (!source.path.starts_with("node/cluster/src/state/")).then(|| source.at(piece.line, name))
+    });
+    check("protocols", "a node meets only peers of the last release: delete the branch for older ones", found)
+}
+
+#[test]
 fn pure_folders_do_no_io() -> Result<()> {
     let found = pieces(|source, piece| {
         let pure =

@@ -49,7 +49,7 @@ pub use text::{seconds, short};
 
 /// Name of the store's folder, within the data directory of a node.
 pub const STORE_FOLDER: &str = "store";
-/// Lowest version of the peer protocol that this build supports.
-pub const PROTOCOL_MIN: u16 = 1;
+/// Lowest version of the peer protocol that this build supports: that of the last release.
+pub const PROTOCOL_MIN: u16 = 6;
 /// Highest version of the peer protocol that this build supports.
 pub const PROTOCOL_MAX: u16 = 7;

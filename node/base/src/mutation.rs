@@ -120,8 +120,6 @@ pub enum Mutation {
     EntryIdOfClock,
     /// R13: a read hides expired fields and writes nothing.
     HideExpiredField,
-    /// An entry node accepts commands of collections while peer protocol 1 is in use.
-    HeadUnderProtocol1,
     /// A pointer names the version of its page, so that a page which a reconcile orders again does not fit.
     PointerToVersion,
     /// A copy appends a head while the append of the pages that it builds on may still fail.

@@ -1,5 +1,6 @@
 //! Checks of combinations of settings. The table of settings checks each value alone.
 
+use caskade_api::PROTOCOL_MIN;
 use std::net::SocketAddr;
 
 use caskade_base::disk::Mark;
@@ -13,6 +14,7 @@ pub(super) fn relations(settings: &Settings, problems: &mut Vec<Problem>, warnin
     open_ports(settings, problems, warnings);
     sizes(settings, problems);
     kept_together(settings, problems);
+    way_back(settings, problems);
     expected_nodes(settings, problems, warnings);
     certificates(settings, problems, warnings);
     secrets(settings, problems, warnings);
@@ -158,19 +160,26 @@ fn expected_nodes(settings: &Settings, problems: &mut Vec<Problem>, warnings: &m
 
 /// Rejects databases in `together` that no client could use.
 fn kept_together(settings: &Settings, problems: &mut Vec<Problem>) {
-    let Some(highest) = settings.together.iter().max() else { return };
-    let what = if u32::from(*highest) >= settings.databases {
-        format!(
+    if let Some(highest) = settings.together.iter().max().filter(|it| u32::from(**it) >= settings.databases) {
+        let what = format!(
             "together names database {highest}, but clients can select only 0 to {}; raise the setting \
              databases, or name a lower one",
             settings.databases - 1
-        )
-    } else if settings.protocol_max == 1 {
-        "together needs version 2 of the peer protocol; remove the setting protocol_max".to_owned()
-    } else {
-        return;
-    };
-    problems.push(Problem::new(source(settings, "together"), what));
+        );
+        problems.push(Problem::new(source(settings, "together"), what));
+    }
+}
+
+/// Rejects a `protocol_max` that this build does not support.
+fn way_back(settings: &Settings, problems: &mut Vec<Problem>) {
+    let cap = settings.protocol_max;
+    if (1..PROTOCOL_MIN).contains(&cap) {
+        let what = format!(
+            "protocol_max is {cap}, but this build supports no peer protocol below {PROTOCOL_MIN}, that of \
+             the last release; remove the setting, or set it to {PROTOCOL_MIN}"
+        );
+        problems.push(Problem::new(source(settings, "protocol_max"), what));
+    }
 }
 
 /// Rejects TLS settings that lack the certificate, its key, or the CA that client certificates are checked

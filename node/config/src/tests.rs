@@ -163,7 +163,7 @@ fn together_takes_numbers_of_databases_that_clients_can_select() {
     for (words, expected) in [
         (&["--together", "all"][..], "numbers from 0 to 1023"),
         (&["--together", "16"], "clients can select only 0 to 15"),
-        (&["--together", "0", "--protocol-max", "1"], "needs version 2"),
+        (&["--protocol-max", "5"], "no peer protocol below 6"),
     ] {
         let problems = texts(load_with(words, &[]).unwrap_err());
         assert!(problems.contains(expected), "{problems}");

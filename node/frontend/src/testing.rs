@@ -51,12 +51,8 @@ pub(super) struct TestNode(Pair);
 
 impl TestNode {
     pub(super) fn of_values_to(value_bytes_max: usize) -> Arc<Self> {
-        Self::of_protocol(PROTOCOL_MAX, value_bytes_max)
-    }
-
-    pub(super) fn of_protocol(protocol: u16, value_bytes_max: usize) -> Arc<Self> {
         let pair =
-            Pair::new(protocol, caskade_commands::function, value_bytes_max as u64, &FAR_KEYS, passage);
+            Pair::new(PROTOCOL_MAX, caskade_commands::function, value_bytes_max as u64, &FAR_KEYS, passage);
         // The other node has no clients.
         pair.far.front_ends().answer_by(|words| Vec::from_iter((words[0] == "client").then(|| "0".into())));
         Arc::new(Self(pair))

@@ -96,12 +96,10 @@ pub fn ends_steps((key, effect): &(Bytes, Effect)) -> bool {
 
 impl Plan {
     /// Takes the large trees out of a commit. `stored` returns the record of a key before the transaction.
-    /// `has_shadows`: the peer protocol has them.
     pub fn of<'e>(
         effects: &mut Effects,
         mut originals: Originals,
         stored: impl Fn(&Bytes) -> Option<&'e Entry>,
-        has_shadows: bool,
     ) -> Self {
         let (mut plan, mut trees) = (Self::default(), BTreeMap::<TreeName, Written>::new());
         if originals.is_empty()
@@ -140,10 +138,7 @@ impl Plan {
                     places.iter().for_each(|place| effects[*place].1 = Effect::Nothing);
                     plan.new.push(NewTree { owner: effects[place].0.clone(), head, pages, original, place });
                 }
-                (Some(stored), Some(head)) if has_shadows => {
-                    plan.shadows.push(Shadow::of(effects, &places, stored, head))
-                }
-                _ => {}
+                (Some(stored), Some(head)) => plan.shadows.push(Shadow::of(effects, &places, stored, head)),
             }
         }
         plan

@@ -37,11 +37,11 @@ pub(super) struct Forks {
 }
 
 impl Descent {
-    /// Returns the descent of a node with this state; `None` while version 1 is in use.
+    /// Returns the descent of a node with this state; `None` without one.
     pub(crate) fn of(state: &ClusterState, has_lease: bool) -> Option<Self> {
         let up = || state.members.values().filter(|member| member.status == MemberStatus::Up).count() as u32;
         let serving = if has_lease { up() } else { 0 };
-        state.uses_protocol_2().then(|| Self { lineage: state.lineage(), serving })
+        (state.epoch > 0).then(|| Self { lineage: state.lineage(), serving })
     }
 
     /// Returns whether this branch survives the other one. Both sides get the same result.

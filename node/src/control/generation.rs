@@ -135,7 +135,13 @@ impl Control {
         }
         // These requests serve to find out the generation.
         if relation == Relation::Same
-            || matches!(question, ControlRequest::Hello | ControlRequest::Compare | ControlRequest::Moved(_))
+            || matches!(
+                question,
+                ControlRequest::Hello
+                    | ControlRequest::Compare
+                    | ControlRequest::Upgraded
+                    | ControlRequest::Moved(_)
+            )
         {
             return Ok(());
         }

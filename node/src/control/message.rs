@@ -94,6 +94,8 @@ pub(crate) enum ControlRequest {
     CompareSecrets(SecretPairProof),
     /// Version 7: the receiver answers once the state of this epoch is in effect there.
     Apply { epoch: Epoch },
+    /// Any answer shows that the receiver runs release 0.6.0 or a later one.
+    Upgraded,
 }
 
 /// A start of a member at another address than the registered one.
@@ -110,7 +112,7 @@ pub(crate) struct Moved {
 impl ControlRequest {
     /// Returns whether a node without a committed state may send the request: it leads to such a state.
     pub(crate) fn leads_to_state(&self) -> bool {
-        matches!(self, Self::Hello | Self::Compare | Self::Lease(..) | Self::Moved(_))
+        matches!(self, Self::Hello | Self::Compare | Self::Upgraded | Self::Lease(..) | Self::Moved(_))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caskade_api::PROTOCOL_MIN;
 use caskade_cluster::state::{Change, Verdict};
 use caskade_cluster::topology::{Committed, Proposal, ProposeError};
 use tokio::sync::{mpsc, oneshot};
@@ -55,15 +56,26 @@ impl Control {
         verdicts.await.map_err(|_| ProposeError::Stopped)?
     }
 
-    /// Commits one entry through this node's own topology log. From version 2 on the entry names this
-    /// process, for the lineage of the state.
+    /// Commits one entry through this node's own topology log. The entry names this process, for the lineage
+    /// of the state.
     pub(crate) async fn commit(&self, mut proposal: Proposal) -> Result<Committed, ProposeError> {
-        let leads = self.topology.state().uses_protocol_2();
-        if leads {
-            proposal.changes.insert(0, Change::Lead(self.run));
-        }
+        self.leave_old_protocol().await?;
+        proposal.changes.insert(0, Change::Lead(self.run));
         let Committed { epoch, verdicts } = self.topology.propose(proposal).await?;
-        Ok(Committed { epoch, verdicts: verdicts.into_iter().skip(usize::from(leads)).collect() })
+        Ok(Committed { epoch, verdicts: verdicts.into_iter().skip(1).collect() })
+    }
+
+    /// Raises the protocol of a cluster that an old release has left. No node of this build can register, and
+    /// so take a role, before that.
+    async fn leave_old_protocol(&self) -> Result<(), ProposeError> {
+        if self.topology.state().is_of_old_release() {
+            // This state may lag behind a raise, and members of the last release do not know this change.
+            self.topology.confirm_leadership().await?;
+            if self.topology.state().is_of_old_release() {
+                self.topology.propose(vec![Change::RaiseAfterStop(PROTOCOL_MIN)].into()).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Combines waiting batches into one log entry at a time, as long as the node runs.

@@ -1,7 +1,7 @@
 //! The coordinator's decision about a node that announces itself. Pure.
 
-use caskade_base::id::NodeId;
-use caskade_cluster::state::{Announcement, ClusterState, MemberStatus, StoreCondition};
+use caskade_api::PROTOCOL_MIN;
+use caskade_cluster::state::{Announcement, ClusterState, MemberStatus};
 
 /// Registration of an announced incarnation in the committed state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,41 +60,18 @@ pub(super) fn registration(state: &ClusterState, announcement: &Announcement) ->
              aside and joins as a new node"
         ));
     }
-    if let Err(reason) = state.check_protocol(announcement) {
+    if let Err(reason) = state.check_protocol(announcement, state.protocol_version.max(PROTOCOL_MIN)) {
         return Registration::Refused(reason);
     }
     Registration::New
 }
 
-/// Returns whether the registration of a restarted node must wait, because it would leave a partition only
-/// with in-sync copies on silent nodes. After a power failure these may never return. They are soon heard or
-/// declared down, and the node then keeps its copies in-sync as the last ones (rule R2). A store that may
-/// lack writes does not wait: the silent node's copy is the better one. From peer protocol 5 on, a reassembly
-/// serves such a partition instead.
-pub(super) fn awaits_silent_node(
-    state: &ClusterState,
-    announcement: &Announcement,
-    is_silent: impl Fn(NodeId) -> bool,
-) -> bool {
-    let node = announcement.node;
-    let Some(former) = state.member(node).filter(|_| state.is_up(node) && !state.uses_protocol_5()) else {
-        return false;
-    };
-    if [former.announcement.store, announcement.store] != [StoreCondition::Whole; 2] {
-        return false;
-    }
-    state.partitions().filter(|(_, entry)| entry.is_in_sync(node)).any(|(_, entry)| {
-        let others = || entry.in_sync().map(|replica| replica.node).filter(|other| *other != node);
-        others().next().is_some() && others().all(|other| state.is_up(other) && is_silent(other))
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use caskade_base::id::ClusterId;
+    use caskade_base::id::{ClusterId, NodeId};
     use caskade_cluster::state::operations::AdminOperation;
-    use caskade_cluster::state::protocol::{PROTOCOL_MAX, PROTOCOL_MIN};
-    use caskade_cluster::state::{Change, Verdict};
+    use caskade_cluster::state::protocol::PROTOCOL_MAX;
+    use caskade_cluster::state::{Change, StoreCondition, Verdict};
 
     use super::*;
 

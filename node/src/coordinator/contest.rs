@@ -26,8 +26,7 @@ impl Coordinator {
         let Announcement { node, incarnation, .. } = *announcement;
         let is_taken =
             state.member(node).is_some_and(|member| member.announcement.incarnation >= incarnation);
-        // Under version 1 no start shows that a directory went back.
-        if !is_taken || !state.uses_protocol_2() {
+        if !is_taken {
             return ControlAnswer::Refused(reason);
         }
         if !state.is_up(node) {

@@ -171,7 +171,6 @@ impl Coordinator {
         for change in retirable(&state, &self.topology.voters()) {
             if let Change::Retire { node } = change
                 && state.is_up(node)
-                && state.uses_protocol_5()
                 && !self.end_clients_of(node).await
             {
                 continue;

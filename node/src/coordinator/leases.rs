@@ -12,7 +12,7 @@ use caskade_cluster::state::{Announcement, Change, Verdict};
 use futures::future::join_all;
 
 use super::Coordinator;
-use super::admission::{Registration, awaits_silent_node, registration};
+use super::admission::{Registration, registration};
 use super::duties::ROUND;
 use crate::control::{ControlAnswer, ControlRequest};
 
@@ -171,28 +171,10 @@ impl Coordinator {
         }
     }
 
-    /// Returns whether a registration must wait for a silent node. Meanwhile the former incarnation counts as
-    /// alive, so that the silent node is declared down before it.
-    fn defers(&self, announcement: &Announcement) -> bool {
-        let state = self.topology.state();
-        let Some(former) = state.member(announcement.node).map(|it| &it.announcement) else { return false };
-        let defers = |leases: &mut LeaseTable| {
-            let waits = awaits_silent_node(&state, announcement, |node| leases.is_silent(node));
-            if waits {
-                leases.heard(former.node, former.incarnation, self.host.monotonic_ms());
-            }
-            waits
-        };
-        self.with_leases(defers).unwrap_or_default()
-    }
-
     /// Registers a node that announced itself; one registration of an incarnation at a time.
     fn register(self: &Arc<Self>, announcement: Announcement) {
         let key = (announcement.node, announcement.incarnation);
-        if self.defers(&announcement)
-            || self.awaits_predecessor(&announcement)
-            || !self.registering.lock().insert(key)
-        {
+        if self.awaits_predecessor(&announcement) || !self.registering.lock().insert(key) {
             return;
         }
         let coordinator = Arc::clone(self);

@@ -29,7 +29,7 @@ pub(crate) fn announcement(
         build: build_with_name(BUILD, &settings.name),
         protocol: match settings.protocol_max {
             0 => *versions.end(),
-            cap => cap.clamp(*versions.start(), *versions.end()),
+            cap => cap.min(*versions.end()),
         },
         protocol_min: *versions.start(),
         store,

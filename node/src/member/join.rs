@@ -322,11 +322,7 @@ async fn ask_one(network: &Network, addr: &str) -> Result<Asked, JoinError> {
         }
         other => {
             tracing::debug!(addr, ?other, "the bootstrap peer did not introduce itself");
-            // Without a cluster, a node of release 8164da6 answers `Compare` and never `Hello`.
-            let compared = put(ControlRequest::Compare).await;
-            let is_new = matches!(compared, Ok(ControlAnswer::Compared(report)) if report.epoch == 0);
-            let takes_no_part = is_new && put(ControlRequest::Hello).await.is_err();
-            Asked::Nobody(if takes_no_part { Peer::Absent } else { Peer::Silent })
+            Asked::Nobody(Peer::Silent)
         }
     })
 }

@@ -7,6 +7,7 @@ use caskade_base::host::blocking;
 use caskade_base::id::NodeId;
 use caskade_base::mutation::{Mutation, planted};
 use caskade_cluster::state::ClusterState;
+use caskade_cluster::state::protocol::with_upgrade_ways;
 
 use super::{Member, MemberBug};
 use crate::control::{ControlAnswer, ControlRequest};
@@ -155,6 +156,7 @@ impl Member {
                 Err(format!("node {} is no longer the coordinator", self.name_of(coordinator)))
             }
             ControlAnswer::Refused(reason) => {
+                let reason = with_upgrade_ways(reason);
                 self.lifecycle.refuse(Refusal::Final(reason.clone()));
                 Err(reason)
             }

@@ -167,8 +167,8 @@ impl Marks {
 
     /// Writes the file if anything has changed. The own mark grows if the store has, or with `advance`.
     /// Blocks; after a failure the next call tries again.
-    pub(super) fn save(&self, plane: &Plane, state: &ClusterState, advance: bool) {
-        let progress = || state.uses_protocol_5().then(|| plane.redundancy().progress());
+    pub(super) fn save(&self, plane: &Plane, advance: bool) {
+        let progress = || Some(plane.redundancy().progress());
         self.save_with(plane.engine(), advance, progress);
     }
 

@@ -29,7 +29,7 @@ use crate::control::{ControlAnswer, ControlRequest, Envelope, Moved, ask};
 use crate::lifecycle::Refusal;
 
 /// Time limit for one address. Those from which a cluster has moved may drop all packets.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum of the other members that are asked.
 const ASKED_MAX: usize = 4;
 /// Name of the store's metadata entry that marks a directory which has found its original running.
@@ -131,7 +131,7 @@ impl StartingDirectory<'_> {
             if let Err(error) = self.engine.write_metadata(COPY_NOTE, &copy_note(self.secret)) {
                 tracing::error!(%error, "cannot record that this directory is a copy; do not start it again");
             }
-            // Only for its event: a node of an older release does not know the request.
+            // Only for its event.
             ask_moved(network, node, &moved).await;
             return Err(refusal(&format!("node {} runs at {addr}", state.name_of(node))).into());
         }

@@ -24,9 +24,6 @@ use super::Member;
 const SAMPLE_PAUSE: Duration = Duration::from_millis(250);
 /// Upper bound of the partners that are probed before a resignation.
 const PARTNERS_MAX: usize = 4;
-/// Without probes: time after which partners whose disks failed at the same moment have reported it. Each
-/// node syncs every 2 s and reports every second.
-const PARTNERS_REPORT_MS: u64 = 4_000;
 
 /// Returns the nodes that are up and could serve a partition in place of `node`.
 fn partners(state: &ClusterState, node: NodeId) -> BTreeSet<NodeId> {
@@ -71,15 +68,14 @@ impl Member {
     }
 
     async fn should_resign(&self, waited: Waited) -> bool {
-        let Some(since_ms) = waited.overdue_since_ms else { return false };
-        if waited.now_ms < self.disk_timeout_ms() || planted(Mutation::KeepHungDisk) {
+        if waited.overdue_since_ms.is_none()
+            || waited.now_ms < self.disk_timeout_ms()
+            || planted(Mutation::KeepHungDisk)
+        {
             return false;
         }
         let state = self.topology.state();
-        let mut sound = partners(&state, self.id).into_iter().filter(|node| !self.plane.is_overdue(*node));
-        if !state.uses_protocol_2() {
-            return sound.next().is_some() && self.host.monotonic_ms() >= since_ms + PARTNERS_REPORT_MS;
-        }
+        let sound = partners(&state, self.id).into_iter().filter(|node| !self.plane.is_overdue(*node));
         join_all(sound.take(PARTNERS_MAX).map(|node| self.plane.probe(node))).await.contains(&true)
     }
 

@@ -35,8 +35,7 @@ impl Member {
             return Ok(());
         }
         let judges = self.judges(coordinator);
-        // An older coordinator does not know the question.
-        if !judges.is_empty() && self.topology.state().uses_protocol_5() {
+        if !judges.is_empty() {
             let now_ms = self.host.monotonic_ms();
             if !self.settings.bootstrap.is_empty()
                 && now_ms < *began_ms.get_or_init(|| now_ms) + LISTED_WAIT_MS

@@ -196,20 +196,14 @@ impl Member {
             }
             let report = self.report(row);
             let homes = self.measure_homes();
-            let tells_homes = !homes.is_empty() && self.plane.state().uses_protocol_4();
             let boot: Option<u64> = self.plane.state().uses_protocol_7().then_some(own_boot);
             self.peers.publish(match self.mark_to_report(report.announcement.incarnation) {
-                Some(mark) if self.plane.state().uses_protocol_6() => {
+                Some(mark) => {
                     let row = &report.row;
                     let added = (row.memory_uses.unwrap_or_default(), row.followers_min.unwrap_or(0));
                     let fields = (&report, mark, &homes, row.pressure, row.keys, added);
                     boot.map_or_else(|| wire::encode(&fields), |boot| wire::encode(&(&fields, boot)))
                 }
-                Some(mark) if self.plane.state().uses_protocol_5() => {
-                    wire::encode(&(&report, mark, &homes, report.row.pressure, report.row.keys))
-                }
-                Some(mark) if tells_homes => wire::encode(&(&report, mark, &homes)),
-                Some(mark) => wire::encode(&(&report, mark)),
                 None => wire::encode(&report),
             });
             self.note_clock(self.id, report.row.clock_offset_ms);

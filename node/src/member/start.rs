@@ -1,4 +1,4 @@
-//! The check of data directories at each start, from version 2 of the peer protocol on (decision 25).
+//! The check of data directories at each start (decision 25).
 //!
 //! A node follows a state that registers it only once that state has the node's own [`Started`]. It follows a
 //! state with another member's start only if the start agrees with that member's last mark, or is known to be
@@ -66,7 +66,7 @@ impl Member {
         incarnation: Incarnation,
         compared: Epoch,
     ) -> Checked {
-        if !state.uses_protocol_2() || planted(Mutation::TrustOlderDirectory) {
+        if planted(Mutation::TrustOlderDirectory) {
             self.admit_founder(state, incarnation);
             return Checked::default();
         }
@@ -105,7 +105,7 @@ impl Member {
 
     /// Returns the mark to report with this incarnation, if the cluster knows its start.
     pub(super) fn mark_to_report(&self, incarnation: Incarnation) -> Option<u64> {
-        (self.is_admitted(incarnation) && self.plane.state().uses_protocol_2()).then(|| self.marks.own())
+        self.is_admitted(incarnation).then(|| self.marks.own())
     }
 
     /// Writes the marks in a task of its own, so that a slow disk delays no report.
@@ -115,7 +115,7 @@ impl Member {
         if is_due && !self.checks.saving.swap(true, Ordering::AcqRel) {
             let member = Arc::clone(self);
             self.host.spawn(async move {
-                member.marks.save(&member.plane, &member.plane.state(), false);
+                member.marks.save(&member.plane, false);
                 if member.unsynced.may_have_lost() && member.is_serving() && !member.plane.is_recovering() {
                     blocking(|| member.unsynced.end_loss());
                 }
@@ -189,7 +189,7 @@ impl Member {
         if !is_copy {
             self.marks.adopt_files();
         }
-        self.marks.save(&self.plane, state, true);
+        self.marks.save(&self.plane, true);
         let (node, run, saved) = (self.id, self.control.run(), self.marks.own());
         Ok(Started { node, incarnation, run, found, saved, is_copy, lost })
     }
@@ -198,7 +198,7 @@ impl Member {
     async fn highest_reported_mark(&self, state: &ClusterState, incarnation: Incarnation) -> u64 {
         let replicas = state.trusted_alone(self.id).flat_map(|(_, entry)| &entry.replicas);
         // Any copy may become the base of a reassembly.
-        let voters = self.topology.voters().into_iter().filter(|_| state.uses_protocol_5());
+        let voters = self.topology.voters();
         let others = replicas
             .map(|replica| replica.node)
             .chain(voters)

@@ -51,7 +51,7 @@ impl Node {
             return refused;
         }
         match envelope.question {
-            ControlRequest::Compare => self.takeovers.generation_report(),
+            ControlRequest::Compare | ControlRequest::Upgraded => self.takeovers.generation_report(),
             ControlRequest::Hello => self.addresses.introduce(),
             ControlRequest::Raft(body) => {
                 let answer = self.topology.handle(body).await;

@@ -16,6 +16,7 @@ pub(crate) mod listener;
 mod live_settings;
 mod maintenance;
 pub(crate) mod memory;
+mod old_cluster;
 mod passwords;
 pub(crate) mod preflight;
 mod private;

@@ -65,6 +65,7 @@ impl Node {
         supervisor: &Supervisor,
         start: &Start,
     ) -> anyhow::Result<Arc<Self>> {
+        super::old_cluster::check(&settings, secret.clone()).await?;
         if !settings.join_afresh {
             return Self::start_once(settings, secret, listener, supervisor, start).await;
         }

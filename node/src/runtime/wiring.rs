@@ -31,7 +31,7 @@ impl Inbound {
         let Some((envelope, _)) = Envelope::decode(body) else { return };
         self.claims.note(from, &envelope);
         let Some(topology) = self.topology.get() else { return };
-        if matches!(envelope.question, ControlRequest::Hello) {
+        if matches!(envelope.question, ControlRequest::Hello | ControlRequest::Upgraded) {
             reply.send(wire::encode(&introduce_early(topology.node())).into());
         } else if let Some(answer) = answer_early(&topology.state(), body) {
             reply.send(answer);

@@ -6,7 +6,6 @@ use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use caskade_api::PROTOCOL_MAX;
 use caskade_base::mutation::Mutation;
 use caskade_sim::faults::{Attack, Profile};
 use caskade_sim::run::{Failed, Report, run, run_scene};
@@ -81,9 +80,6 @@ struct Args {
     /// Searches only the cluster with this number, counted from 1.
     #[arg(long, requires = "search", value_parser = clap::value_parser!(u8).range(1..=LAYOUTS.len() as i64))]
     cluster: Option<u8>,
-    /// Searches under the rules of an older version of the peer protocol.
-    #[arg(long, requires = "search")]
-    protocol: Option<u16>,
 }
 
 fn former_bug(name: &str) -> Result<&'static FormerBug, &'static str> {
@@ -170,7 +166,7 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         Some(
             "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages" | "MergePages"
             | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock" | "HideExpiredField"
-            | "HeadUnderProtocol1" | "PointerToVersion" | "HeadBeforePages" | "IgnoreReceipt",
+            | "PointerToVersion" | "HeadBeforePages" | "IgnoreReceipt",
         ) => Profile::Collections,
         Some("StepsInPlace" | "SweepShadows" | "NoReserve") => Profile::Steps,
         Some("PagingDropsExpiry") => Profile::Large,
@@ -378,10 +374,7 @@ fn print_searches(args: &Args) -> ExitCode {
     for (_, layout) in
         (1..).zip(LAYOUTS).filter(|(number, _)| args.cluster.is_none_or(|only| only == *number))
     {
-        match search(
-            Layout { depth: layout.depth + args.deeper, ..layout },
-            args.protocol.unwrap_or(PROTOCOL_MAX),
-        ) {
+        match search(Layout { depth: layout.depth + args.deeper, ..layout }) {
             Ok(searched) => println!("{searched}"),
             Err(Failed { why, trace }) => {
                 println!("FAILED after {}\n{why}", trace.join(", "));

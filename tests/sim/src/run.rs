@@ -21,9 +21,10 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_api::PROTOCOL_MAX;
+use caskade_api::PROTOCOL_MIN;
 use caskade_cluster::state::ReplicaRole;
 use caskade_config::Settings;
+use caskade_data::commit_serially;
 use caskade_engine::slots::partition_of;
 use caskade_engine::{Record, SyncPolicy, Version};
 use caskade_kv::use_small_sizes;
@@ -105,8 +106,7 @@ fn note_panics() {
 /// A violated invariant.
 pub fn run(seed: u64, attack: Attack) -> Result<Report, Failed> {
     if attack.profile == Profile::Sequences {
-        let searched =
-            search(LAYOUTS[(seed.saturating_sub(1) % LAYOUTS.len() as u64) as usize], PROTOCOL_MAX)?;
+        let searched = search(LAYOUTS[(seed.saturating_sub(1) % LAYOUTS.len() as u64) as usize])?;
         return Ok(Report { faults: searched.states as u64, ..Report::default() });
     }
     let faults = faults_of(seed, attack).profile;
@@ -195,15 +195,10 @@ async fn simulate(seed: u64, attack: Attack) -> Result<Report, Failed> {
         _ => (Shape::SYNC_PAUSE, SyncPolicy::Always),
     };
     let is_old = asked == Profile::Collections && profile == Profile::Membership && rng.random();
-    // Version 1 of the peer protocol has no databases.
-    let is_old = is_old && !crate::together::is_on();
     let shape = Shape { nodes, replicas, formed, rebuild_delay_ms, sync_pause, sync, takeovers, is_old };
     let mut settings = Settings::default();
-    settings.protocol_max = match seed % OLD_PROTOCOLS_EVERY {
-        0 => 2,
-        6 => 3 + (seed / OLD_PROTOCOLS_EVERY % 3) as u16,
-        _ => 0,
-    };
+    settings.protocol_max = if seed % OLD_PROTOCOLS_EVERY == 6 { PROTOCOL_MIN } else { 0 };
+    commit_serially(seed.is_multiple_of(OLD_PROTOCOLS_EVERY));
     if asked == Profile::History {
         // The first nodes need it at their start, or they receive their copies without a history.
         settings.history_keep_s = 3600;
@@ -317,7 +312,7 @@ async fn phases(
         Some(collections) => collections.finish(rng).await?,
         None => 0,
     };
-    let report = check_history(rng, keeps_all && !shape.is_old, &clients, &world.lock())?;
+    let report = check_history(rng, keeps_all, &clients, &world.lock())?;
     Ok(Report {
         operations: report.operations + transactions,
         faults: schedule.len() as u64,

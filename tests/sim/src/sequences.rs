@@ -69,14 +69,14 @@ impl fmt::Display for Searched {
     }
 }
 
-/// Searches one cluster, which uses this version of the peer protocol.
+/// Searches one cluster.
 ///
 /// # Errors
 /// A violation, with one of the shortest sequences that lead to it.
-pub fn search(layout: Layout, protocol: u16) -> Result<Searched, Failed> {
+pub fn search(layout: Layout) -> Result<Searched, Failed> {
     #[cfg(debug_assertions)]
     caskade_engine::mutation::use_partitions(1);
-    let first = Model::new(layout, protocol);
+    let first = Model::new(layout);
     let mut seen = HashSet::from([first.shape()]);
     let mut recovered = HashSet::new();
     let mut level: Vec<(Model, Vec<Event>)> = vec![(first, Vec::new())];

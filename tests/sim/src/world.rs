@@ -270,7 +270,7 @@ impl World {
         settings.history_bytes = HISTORY_WITH_PAGES_BYTES_MAX;
         (settings.replicas, settings.sync) = (shape.replicas, shape.sync);
         settings.rebuild_delay_ms = shape.rebuild_delay_ms;
-        settings.protocol_max = if shape.is_old { 1 } else { settings.protocol_max };
+        settings.protocol_max = if shape.is_old { caskade_api::PROTOCOL_MIN } else { settings.protocol_max };
         (settings.disk_low, settings.disk_minimum) = (Mark::Bytes(DISK_LOW), Mark::Bytes(DISK_MINIMUM));
         if settings.history_keep_s == 0 {
             settings.history_keep_s = HISTORY_KEEP_S[(seed % HISTORY_KEEP_S.len() as u64) as usize];
@@ -586,7 +586,7 @@ impl World {
     /// Gives a connection to a node's front end. Returns its machine, or `None` if it does not listen.
     pub(crate) fn connect(&mut self, number: usize, socket: Socket) -> Option<Arc<SimMachine>> {
         let Process { node, machine, host, port, stopping, .. } = self.nodes[number].process.as_mut()?;
-        if *stopping.borrow() || !node.plane.state().uses_protocol_2() {
+        if *stopping.borrow() || node.plane.state().epoch == 0 {
             return None;
         }
         let port = port.get_or_insert_with(|| {

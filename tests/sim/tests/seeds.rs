@@ -290,12 +290,10 @@ fn newest_complete_copy_decides_after_an_older_one_became_the_base() {
 }
 
 #[test]
-fn no_short_sequence_loses_a_write_except_under_the_rules_of_protocol_4() {
+fn no_short_sequence_loses_a_write() {
     let (clean, output) = simulate(&["--search"]);
     assert!(clean, "{output}");
     print_figure(&output);
-    let (clean, output) = simulate(&["--search", "--protocol", "4"]);
-    assert!(!clean && output.contains("FAILED after"), "{output}");
 }
 
 #[test]

@@ -161,8 +161,8 @@ fn full_database_answers_as_a_full_redis_does() {
 }
 
 #[test]
-fn wrong_limits_and_those_of_an_older_cluster_are_refused() {
-    with_cluster(Builder::new(1).arg("--protocol-max", "2"), LIMIT, async |cluster| {
+fn wrong_limits_are_refused() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
         for (words, why) in [
             ("1 20", "at least 64K"),
@@ -170,7 +170,6 @@ fn wrong_limits_and_those_of_an_older_cluster_are_refused() {
             ("1 1G --policy allkeys-lfu", "must be allkeys-lru"),
             ("1 off --policy noeviction", "omit --policy"),
             ("999 1G", "out of range"),
-            ("1 1G", "version 3 of the peer protocol"),
         ] {
             has(&run(caskctl(&addr, &format!("database limit {words}"))?).await?.refusal()?, why)?;
         }

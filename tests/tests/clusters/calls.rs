@@ -141,23 +141,3 @@ fn a_pure_command_has_permissions_events_invalidations_and_slots() {
         Ok(())
     });
 }
-
-#[test]
-fn under_protocol_1_a_pure_command_is_refused_with_all_that_contains_it() {
-    const REFUSED: &str = "TRYAGAIN this command needs version 2 of the peer protocol*";
-    with_cluster(Builder::new(1).variable("CASKADE_PROTOCOL_MAX", "1"), LIMIT, async |cluster| {
-        talk(
-            &mut Wire::connect(&cluster.node(0)?.addr())?,
-            &[
-                ("SET a 0", "OK"),
-                ("MSETEX 2 a 1 b 2", REFUSED),
-                ("MULTI", "OK"),
-                ("SET b 1", "QUEUED"),
-                ("MSETEX 1 a 1", "QUEUED"),
-                ("EXEC", REFUSED),
-                ("EVAL return(redis.call('MSETEX',1,KEYS[1],1)) 1 a", REFUSED),
-                ("MGET a b", "0 null"),
-            ],
-        )
-    });
-}

@@ -52,17 +52,6 @@ pub(crate) fn receive(wire: &mut Wire, end: &str) -> Result<()> {
     Ok(())
 }
 
-async fn until_protocol_2(cluster: &Cluster) -> Result<()> {
-    for node in cluster.nodes() {
-        let uses = async || {
-            ensure!(node.status().await?.protocol >= 2);
-            Ok(())
-        };
-        eventually("the node uses protocol 2", LIMIT, uses).await?;
-    }
-    Ok(())
-}
-
 pub(crate) fn caskctl(addr: &str, words: &str) -> Result<Command> {
     let mut command = Command::new(binary("caskctl")?);
     command.args(["--addr", addr]).args(words.split(' '));
@@ -90,7 +79,6 @@ pub(crate) fn memcached(cluster: &Cluster, request: &str) -> Result<String> {
 #[test]
 fn every_feature_knows_the_database_and_shows_the_clients_names() {
     with_cluster(Builder::new(1).sync("never").arg("--index", "ordered"), LIMIT, async |cluster| {
-        until_protocol_2(cluster).await?;
         let addr = cluster.node(0)?.addr();
         messages_have_names_and_numbers(&addr)?;
         watched_keys_belong_to_their_database(&addr)?;
@@ -254,36 +242,4 @@ async fn tools_select_the_database(addr: &str) -> Result<()> {
     let (_, text) = shell(addr, input).await?;
     ensure!(text.matches("two").count() == 2, "{text}");
     Ok(())
-}
-
-#[test]
-fn connection_whose_select_was_refused_changes_no_other_database() {
-    let builder = Builder::new(1).arg("--redirect", "moved").variable("CASKADE_PROTOCOL_MAX", "1");
-    with_cluster(builder, LIMIT, async |cluster| {
-        let status = cluster.node(0)?.status().await?;
-        let name = format!("~lack: {};", status.members.first().context("no member")?.label());
-        let mut wire = Wire::connect(&cluster.node(0)?.addr())?;
-        talk(
-            &mut wire,
-            &[("SET k v", "OK"), ("MOVE k 1", &name), ("SWAPDB 0 1", &name), ("SELECT 1", &name)],
-        )?;
-        for line in ["FLUSHDB", "FLUSHALL", "SET k w", "GET k", "SCAN 0", "EVAL return(1) 1 k"] {
-            talk(&mut wire, &[(line, "~SELECT of this connection was refused")])?;
-        }
-        talk(
-            &mut wire,
-            &[("SELECT 0", "OK"), ("MULTI", "OK"), ("SELECT 1", "QUEUED"), ("FLUSHDB", "QUEUED")],
-        )?;
-        talk(
-            &mut wire,
-            &[("EXEC", "~was refused"), ("GET k", "~was refused"), ("RESET", "RESET"), ("GET k", "v")],
-        )?;
-        talk(&mut wire, &[("INFO keyspace", "~db0:keys=1,"), ("ACL SETUSER app +hset", "~protocol 1")])?;
-
-        cluster.node_mut(0)?.set_variable("CASKADE_PROTOCOL_MAX", None);
-        cluster.node_mut(0)?.restart().await?;
-        until_protocol_2(cluster).await?;
-        let mut wire = Wire::connect(&cluster.node(0)?.addr())?;
-        talk(&mut wire, &[("MOVE k 1", "1"), ("SELECT 1", "OK"), ("GET k", "v"), ("MGET a b", "~CROSSSLOT")])
-    });
 }

@@ -110,12 +110,15 @@ fn one_of_600_keys_is_set_back_after_a_rolling_restart_a_join_and_a_leave() {
 
 #[test]
 fn keys_whose_past_is_unknown_stay_and_are_named() {
-    // Under protocol 1 a copy receives neither the history nor the times of its records.
-    let builder = Builder::new(1).replicas(1).variable(KEEP, "3600").variable("CASKADE_PROTOCOL_MAX", "1");
+    // The second node keeps no history when it receives its copies.
+    let builder = Builder::new(1).replicas(1).node_variable(0, KEEP, "3600");
     with_cluster(builder, LIMIT, async |cluster| {
         let first = fill(cluster).await?;
         let at = now(cluster).await?;
         join(cluster).await?;
+        cluster.node_mut(1)?.set_variable(KEEP, Some("3600"));
+        cluster.node_mut(1)?.restart().await?;
+        cluster.wait_converged(HEAL_MAX).await?;
         let changed: Vec<_> =
             (0..KEYS).step_by(6).map(|number| (key(number), "changed".to_owned())).collect();
         client(cluster).await?.set_all(&changed).await?;

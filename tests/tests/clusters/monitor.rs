@@ -289,23 +289,3 @@ fn monitor_shows_the_commands_of_all_nodes_once_while_nodes_join_and_die() {
         block_in_place(|| wait_until_shown(&mut monitor, &addrs))
     });
 }
-
-#[test]
-fn with_the_old_protocol_a_monitor_names_the_missing_node_and_users_stay_readable() {
-    with_cluster(Builder::new(2).node_variable(0, "CASKADE_PROTOCOL_MAX", "1"), LIMIT, async |cluster| {
-        let addr = cluster.node(1)?.addr();
-        let (mut monitor, mut client) = (monitor_at(&addr)?, Wire::connect(&addr)?);
-        block_in_place(|| notice(&mut monitor, "are missing: the cluster uses peer protocol 1"))?;
-        client.ask(&["PING"])?;
-        ensure!(block_in_place(|| lines_so_far(&mut monitor, &[addr]))?.contains(&"\"PING\"".to_owned()));
-        for rule in ["+monitor", "-MONITOR", "(+msetex)", "+cask.moment|take"] {
-            let reply = client.ask(&["ACL", "SETUSER", "bob", rule])?;
-            ensure!(reply.is_error("ERR nodes of peer protocol 1 cannot read"), "{rule}: {reply:?}");
-        }
-        eventually("a rule with a category is stored", LIMIT, async || {
-            ensure!(client.ask(&["ACL", "SETUSER", "bob", "~monitor", "+@admin"])? == ok());
-            Ok(())
-        })
-        .await
-    });
-}

@@ -70,8 +70,8 @@ fn config_shows_that_a_secret_is_set_and_never_the_secret() {
 #[test]
 fn node_without_a_password_asks_for_that_of_its_cluster() {
     with_own_nodes(LIMIT, async || {
-        // Version 1 of the protocol is that of a cluster in the middle of an upgrade.
-        let builder = Builder::new(2).arg("--protocol-max", "1");
+        // The former protocol is that of a cluster in the middle of an upgrade.
+        let builder = Builder::new(2).arg("--protocol-max", "6");
         let mut cluster = builder.node_variable(0, "CASKADE_REQUIREPASS", "first").prepare()?;
         start(&mut cluster, 0).await?;
         ask(cluster.node(0)?, ":first", "SET private treasure").await?;

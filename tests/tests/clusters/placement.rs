@@ -191,13 +191,9 @@ fn versions(wire: &mut Wire) -> Result<String> {
 
 #[test]
 fn unfinished_move_takes_no_foreign_write_switches_past_none_and_can_be_given_up() {
-    let builder = Builder::new(1).variable("CASKADE_PROTOCOL_MAX", "3");
-    with_cluster(builder, LIMIT, async |cluster| {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
-        talk(&mut Wire::connect(&addr)?, &[("SET k 1", "OK"), ("CASK.DATABASES MOVE 0 15", "~version 4")])?;
-        is_refused(cluster, "database together 0 --move", "needs version 4").await?;
-        cluster.node_mut(0)?.set_variable("CASKADE_PROTOCOL_MAX", None);
-        cluster.node_mut(0)?.restart().await?;
+        talk(&mut Wire::connect(&addr)?, &[("SET k 1", "OK")])?;
         let mut wire = Wire::connect(&addr)?;
         let begin = async || Ok(ask(&mut Wire::connect(&addr)?, "CASK.DATABASES MOVE 0 15")?.parse::<u16>()?);
         let former = eventually("the move begins", WAIT, begin).await?;

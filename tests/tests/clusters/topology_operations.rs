@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use caskade_api::{EXIT_NO_MEMBER, PROTOCOL_MAX};
+use caskade_api::{EXIT_NO_MEMBER, PROTOCOL_MAX, PROTOCOL_MIN};
 use caskade_tests::{Builder, Cluster, Workload, copies_moved, eventually, standstill, with_cluster};
 
 const LIMIT: Duration = Duration::from_secs(150);
@@ -268,8 +268,8 @@ fn cluster_is_upgraded_node_by_node_from_the_older_protocol_to_the_newer() {
         let reason = older.wait_end(SOON).await?.refusal()?;
         let newer = PROTOCOL_MAX + 1;
         for part in [
-            format!("supports versions 1 to {PROTOCOL_MAX} of the peer protocol"),
-            format!("uses version {newer}, and its members have 1 to {newer} in common"),
+            format!("supports versions {PROTOCOL_MIN} to {PROTOCOL_MAX} of the peer protocol"),
+            format!("uses version {newer}, and its members have {PROTOCOL_MIN} to {newer} in common"),
         ] {
             ensure!(reason.contains(&part), "{reason}");
         }

@@ -118,6 +118,7 @@ impl ClusterState {
             Change::Drain { node, incarnation } => self.set_draining(*node, *incarnation, true),
             Change::Undrain { node, incarnation } => self.set_draining(*node, *incarnation, false),
             Change::RaiseProtocol(version) => self.raise_protocol(*version, epoch),
+            Change::RaiseAfterStop(version) => self.raise_to(*version, epoch),
             Change::StepDown(primary) => {
                 self.check_primary(primary).and_then(|()| self.step_down(primary.partition))
             }
@@ -202,7 +203,7 @@ impl ClusterState {
                 node.short()
             ));
         }
-        self.check_protocol(announcement)?;
+        self.check_protocol(announcement, self.protocol_version)?;
         let (before, had_plan) = (self.before(), self.plans.running.is_some());
         Arc::make_mut(&mut self.members).insert(node, admitted(announcement, epoch));
         match former {

@@ -480,6 +480,9 @@ pub enum Change {
         /// The base.
         base: ReplicaRef,
     },
+    /// Raises the version in use to this one after a stop of all nodes, also for members that stay down. The
+    /// new programs of such a cluster no longer support its version.
+    RaiseAfterStop(ProtocolVersion),
 }
 
 /// The newest records of a new primary, which it may be the only node to have.

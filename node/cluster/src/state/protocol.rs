@@ -3,7 +3,10 @@
 //! A build announces its range of versions. The committed state contains the version in use: the highest
 //! version that all members support. The coordinator raises it once all members support more; it never falls.
 //! Rejects a node whose range does not contain the version in use, so that no member receives messages that
-//! it cannot decode. Version 1 is the protocol of release 8164da6; version 2 adds messages to it.
+//! it cannot decode.
+//!
+//! A build supports only its own version and that of the last release. The rules of older versions remain in
+//! this folder, because a start applies the stored log again.
 
 use std::ops::RangeInclusive;
 
@@ -16,6 +19,17 @@ use super::{Announcement, Cause, Change, ClusterState, ProtocolVersion, Rejected
 
 /// Highest version that tests of upgrades may announce. Its messages are those of [`PROTOCOL_MAX`].
 const PROTOCOL_OF_TESTS: ProtocolVersion = PROTOCOL_MAX + 1;
+
+/// The remedies for a cluster whose version this build no longer supports.
+pub const UPGRADE_WAYS: &str = "Either stop all nodes, and start the new programs on the same directories. \
+    Or first upgrade node by node to release 0.5.0, remove the setting protocol_max, and upgrade or remove each \
+    member that is down; then upgrade node by node to this release";
+
+/// Adds [`UPGRADE_WAYS`] to a coordinator's refusal if the cause is such a version.
+pub fn with_upgrade_ways(refusal: String) -> String {
+    let is_old = (1..PROTOCOL_MIN).any(|used| refusal.contains(&format!("the cluster uses version {used},")));
+    if is_old { format!("{refusal}. To upgrade that cluster: {UPGRADE_WAYS}") } else { refusal }
+}
 
 /// Returns the versions that this build announces. `test_max` raises the highest one by 1 at most, to imitate
 /// a newer build.
@@ -55,6 +69,8 @@ impl Change {
             | Self::SetThrottle { .. }
             | Self::SetAutoRebalance { .. }
             | Self::RaiseProtocol(_)
+            // No member of an older release runs.
+            | Self::RaiseAfterStop(_)
             | Self::TakeOver(_)
             | Self::StepDown(_)
             | Self::GiveUp(_)
@@ -85,41 +101,35 @@ impl ClusterState {
         }
     }
 
+    /// Returns whether the version in use is older than the last release, so that this build cannot take part.
+    pub fn is_of_old_release(&self) -> bool {
+        (1..PROTOCOL_MIN).contains(&self.protocol_version)
+    }
+
     /// Returns whether version 2 is in use: every member decodes the messages and changes that it adds.
-    pub fn uses_protocol_2(&self) -> bool {
+    pub(super) fn uses_protocol_2(&self) -> bool {
         self.protocol_version >= 2
     }
 
-    /// Returns whether all members know the parallel commit.
-    pub fn uses_protocol_3(&self) -> bool {
-        self.protocol_version >= 3
-    }
-
     /// Returns whether all members know locks that hide their keys.
-    pub fn uses_protocol_4(&self) -> bool {
+    pub(super) fn uses_protocol_4(&self) -> bool {
         self.protocol_version >= 4
     }
 
     /// Returns whether all members keep copies until they are replaced, and record absences.
-    pub fn uses_protocol_5(&self) -> bool {
+    pub(super) fn uses_protocol_5(&self) -> bool {
         self.protocol_version >= 5
     }
 
     /// Returns whether all members suspect a weak store only after a restart of its machine, and know
     /// [`Change::PublishAlone`].
-    pub fn uses_protocol_6(&self) -> bool {
+    pub(super) fn uses_protocol_6(&self) -> bool {
         self.protocol_version >= 6
     }
 
     /// Returns whether all members run release 0.6.0 or a later one.
     pub fn uses_protocol_7(&self) -> bool {
         self.protocol_version >= 7
-    }
-
-    /// Returns the names of the members that do not support version 2.
-    pub fn names_without_protocol_2(&self) -> Vec<String> {
-        let old = self.members.iter().filter(|(_, member)| member.announcement.protocol < 2);
-        old.map(|(node, _)| self.name_of(*node)).collect()
     }
 
     /// Returns the highest version that all members support: the highest that can be in use. 0 without
@@ -134,13 +144,12 @@ impl ClusterState {
         (common > self.protocol_version).then_some(common)
     }
 
-    /// Checks that a node with this announcement can be a member: it must support the version in use.
+    /// Checks that a node with this announcement can be a member: it must support the version `used`.
     ///
     /// # Errors
     /// A text with both ranges and the remedy.
-    pub fn check_protocol(&self, announcement: &Announcement) -> Result<(), Rejected> {
+    pub fn check_protocol(&self, announcement: &Announcement, used: ProtocolVersion) -> Result<(), Rejected> {
         let Announcement { protocol_min, protocol, .. } = announcement;
-        let used = self.protocol_version;
         if (*protocol_min..=*protocol).contains(&used) {
             return Ok(());
         }
@@ -162,13 +171,19 @@ impl ClusterState {
             Some(raised) if raised != wanted => {
                 Err(format!("the members now have version {raised} in common, not {wanted}"))
             }
-            Some(raised) => {
-                if raised >= 5 && !self.uses_protocol_5() {
-                    self.begin_failovers(epoch);
-                }
-                self.protocol_version = raised;
-                Ok(())
-            }
+            Some(raised) => self.raise_to(raised, epoch),
         }
+    }
+
+    /// Raises the version in use, whatever the members have announced.
+    pub(super) fn raise_to(&mut self, raised: ProtocolVersion, epoch: Epoch) -> Result<(), Rejected> {
+        if raised <= self.protocol_version {
+            return Err(format!("version {} is in use already", self.protocol_version));
+        }
+        if raised >= 5 && !self.uses_protocol_5() {
+            self.begin_failovers(epoch);
+        }
+        self.protocol_version = raised;
+        Ok(())
     }
 }

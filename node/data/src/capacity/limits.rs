@@ -155,29 +155,18 @@ impl Capacity {
     }
 
     /// Returns the text of the document after a database has got this limit, or none.
-    ///
-    /// # Errors
-    /// Not all nodes could enforce a limit.
     pub fn with_limit(
         &self,
         document: &Document,
         (databases, number): (&Databases, u16),
         limit: Option<Limit>,
-    ) -> Result<Vec<u8>, String> {
-        let state = self.cells.shared.state();
-        if !state.uses_protocol_3() {
-            return Err(format!(
-                "limits need version 3 of the peer protocol, and the cluster uses version {}; nothing was \
-                 changed; upgrade all nodes, and remove their setting protocol_max",
-                state.protocol_version
-            ));
-        }
+    ) -> Vec<u8> {
         let mut limits = decode(document);
         match limit {
             Some(limit) => limits.insert(databases.lasting(number), limit),
             None => limits.remove(&databases.lasting(number)),
         };
-        Ok(wire::encode(&limits))
+        wire::encode(&limits)
     }
 
     /// Waits until the members that are up enforce the limits of this epoch. Returns the names of those that

@@ -212,10 +212,6 @@ impl Surroundings for Here<'_> {
         self.shared.pause.is_announced(now_ms)
     }
 
-    fn uses_protocol_3(&self) -> bool {
-        self.shared.view.load().state.uses_protocol_3()
-    }
-
     fn is_denial_early(&self, id: TransactionId, term: Term) -> bool {
         let state = self.shared.state();
         // A primary begins before the view has the state that gave it its term.
@@ -225,10 +221,6 @@ impl Surroundings for Here<'_> {
 
     fn generation_start(&self) -> Option<u64> {
         self.shared.view.generation_start(self.partition)
-    }
-
-    fn uses_protocol_4(&self) -> bool {
-        self.shared.view.load().state.uses_protocol_4()
     }
 
     fn keep_room(&self, bytes: u64) -> Option<partition::KeptRoom> {
@@ -417,11 +409,7 @@ impl Cells {
         let (here, now) = self.surroundings(partition);
         let applies = matches!(operation.action, Action::TwoPhase(_, TwoPhase::Apply));
         let first = applies.then(|| primary.last() + 1);
-        // Entry nodes of peer protocols before 3 take no work on.
-        let memory = match self.shared.view.load().state.uses_protocol_3() {
-            true => Metering::of(&self.shared.pool, &operation.action, matches!(reply, Reply::Local(_))),
-            false => Metering::off(&self.shared.pool),
-        };
+        let memory = Metering::of(&self.shared.pool, &operation.action, matches!(reply, Reply::Local(_)));
         let executed = primary.execute(&Here { readable, memory, ..here }, &now, operation, reply);
         if let Some(first) = first {
             let share = primary.pending(Writes { first, last: u64::MAX });
@@ -629,7 +617,7 @@ impl Cells {
         // Without a lease nothing is executed, so the times do not matter.
         let now_ms = lease.map_or(0, |lease| lease.now_ms);
         let view = self.shared.view.load();
-        let gives_times = self.shared.engine.keeps_history() && view.state.uses_protocol_2();
+        let gives_times = self.shared.engine.keeps_history();
         let (cluster_ms, error_ms) = self.shared.time.at_ms_with_error(now_ms);
         let waits_for_moment = self.shared.pause.is_on(now_ms) && !planted(Mutation::MomentWithoutPause);
         let now = Conditions {

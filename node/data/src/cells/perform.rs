@@ -95,9 +95,7 @@ impl Cells {
     pub(crate) fn position(&self, partition: Partition, primary: &PrimaryState, place: Place) -> Position {
         let Place { assigned, session, begins, previous } = place;
         let state = &self.shared.view.load().state;
-        let unpublished = u32::try_from(previous.saturating_sub(primary.published()))
-            .ok()
-            .filter(|_| state.uses_protocol_5());
+        let unpublished = u32::try_from(previous.saturating_sub(primary.published())).ok();
         Position {
             partition,
             term: primary.term(),
@@ -190,9 +188,7 @@ impl Cells {
 
     /// Proposes the same for the writes of one partition that no client will be told of.
     fn propose_to_publish_alone(&self, partition: Partition, term: Term) {
-        if !self.shared.state().uses_protocol_6() {
-            self.propose_to_write_alone();
-        } else if let Some(primary) = self.primary_ref(partition, term) {
+        if let Some(primary) = self.primary_ref(partition, term) {
             self.shared.propose(Change::PublishAlone { primary, acknowledges_since_s: None });
         }
     }

@@ -173,10 +173,7 @@ impl Cells {
             self.store_bulk(partition, records, look_back.transferred_times(partition, times_ms), reply);
         };
         match action {
-            BulkAction::Inventory => {
-                let entries = listed(&self.shared.engine.inventory(partition));
-                reply.send(wire::encode(&BulkAnswer::Inventory(entries)).into());
-            }
+            BulkAction::Unused => {}
             BulkAction::InventoryPage { from } => {
                 let (entries, next) = self.shared.engine.inventory_page(partition, from);
                 reply.send(

@@ -74,7 +74,7 @@ impl Reconciler {
         bequest: &mut Bequest,
     ) -> Result<(), CopyError> {
         let state = self.shared.state();
-        let can_inherit = state.uses_protocol_2() && !state.is_of_another_branch(node, partition);
+        let can_inherit = !state.is_of_another_branch(node, partition);
         let since_ms =
             self.look_back.complete_since_ms(partition).filter(|_| can_inherit && !bequest.is_done);
         let Some(since_ms) = since_ms else { return Ok(()) };
@@ -131,7 +131,7 @@ impl Reconciler {
 
     /// Makes an in-sync follower that has other writes than this primary give up its claim to the past.
     pub(super) async fn doubt_history(&self, transfer: Transfer) -> Result<(), CopyError> {
-        if !self.shared.engine.keeps_history() || !self.shared.state().uses_protocol_2() {
+        if !self.shared.engine.keeps_history() {
             return Ok(());
         }
         self.store(transfer, InheritStep::Doubt).await

@@ -224,7 +224,7 @@ impl Copier {
         let is_new = replica.is_some_and(|it| {
             it.unmerged.is_none() && (it.assigned == it.syncing_since || it.stand_in.is_some())
         });
-        if !is_new || stats.live_keys == 0 || !state.uses_protocol_5() {
+        if !is_new || stats.live_keys == 0 {
             return Ok(());
         }
         let transfers = Transfers::new(&self.cells);

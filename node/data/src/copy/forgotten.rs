@@ -17,7 +17,7 @@ use crate::shared::Shared;
 impl Transfers {
     /// Asks an unmerged copy for the versions up to which it has dropped tombstones.
     pub(super) async fn forgotten(&self, transfer: Transfer) -> Result<TombstoneHorizon, CopyError> {
-        if !self.shared.state().uses_protocol_5() || planted(Mutation::OlderBaseDecides) {
+        if planted(Mutation::OlderBaseDecides) {
             return Ok(TombstoneHorizon::default());
         }
         match self.bulk(transfer, BulkAction::Forgotten).await? {

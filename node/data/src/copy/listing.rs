@@ -71,10 +71,8 @@ impl Listing<'_> {
     }
 
     async fn fetch(&mut self, from: u64) -> Result<(), CopyError> {
-        let has_pages = self.transfers.shared.state().uses_protocol_2();
-        let action = if has_pages { BulkAction::InventoryPage { from } } else { BulkAction::Inventory };
+        let action = BulkAction::InventoryPage { from };
         (self.theirs, self.theirs_end) = match self.transfers.bulk(self.transfer, action).await? {
-            BulkAnswer::Inventory(entries) => (entries.into(), None),
             BulkAnswer::InventoryPage { entries, next } if next.is_none_or(|next| next > from) => {
                 (entries.into(), next)
             }

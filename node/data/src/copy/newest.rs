@@ -43,7 +43,7 @@ impl Transfers {
         let stats = self.shared.engine.partition_stats(partition);
         // Each home counts as large, so that the simulator's small ones take this way, too.
         let is_large = stats.live_keys >= MANY_KEYS || state.homes().contains_key(&partition);
-        if !is_large || !state.uses_protocol_4() {
+        if !is_large {
             return Ok(None);
         }
         let (_, their_highest) = self.their_newest(transfer, Version::MAX, Vec::new()).await?;

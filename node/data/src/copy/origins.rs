@@ -47,9 +47,7 @@ impl Origins {
     /// Returns whether the merge of this copy must write origins.
     pub(super) fn are_needed(&self, transfer: Transfer) -> bool {
         let state = self.transfers.shared.state();
-        state.uses_protocol_5()
-            && expects_copy(&state, transfer.partition, Some(transfer.node))
-            && !planted(Mutation::ForgetOrigins)
+        expects_copy(&state, transfer.partition, Some(transfer.node)) && !planted(Mutation::ForgetOrigins)
     }
 
     fn read(

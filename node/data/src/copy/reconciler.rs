@@ -322,7 +322,7 @@ impl Reconciler {
 
     async fn store_batch(&self, transfer: Transfer, batch: Vec<(Record, u64)>) -> Result<(), CopyError> {
         let (records, times_ms): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let is_timed = times_ms.iter().any(|time_ms| *time_ms > 0) && self.shared.state().uses_protocol_2();
+        let is_timed = times_ms.iter().any(|time_ms| *time_ms > 0);
         let action =
             if is_timed { BulkAction::StoreTimed { records, times_ms } } else { BulkAction::Store(records) };
         match self.transfers.bulk(transfer, action).await? {

@@ -25,9 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 impl Reconciler {
     /// Starts a round over the partitions that have lost their history, unless one is running.
     pub(crate) fn regain_history(self: &Arc<Self>) {
-        let Some((store_ms, mut lost)) =
-            self.look_back.lost().filter(|_| self.shared.state().uses_protocol_5())
-        else {
+        let Some((store_ms, mut lost)) = self.look_back.lost() else {
             return;
         };
         let Some((known_ms, mut done)) = self.regained.lock().take() else { return };

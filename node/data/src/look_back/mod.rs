@@ -256,7 +256,6 @@ impl LookBack {
         let Periods { of, returned, .. } = &mut *periods;
         let keeps_past =
             DataBug::ReturnedCopyKeepsPast.is_planted() || DataBug::ClaimsUncomparedPast.is_planted();
-        let can_inherit = state.uses_protocol_2() && !keeps_past;
         let absences = state.absences();
         // A node follows no state between its registration and the check of its directory.
         let registration = registration_between(&self.shared.state(), state, self.shared.node);
@@ -267,9 +266,9 @@ impl LookBack {
             let presumed =
                 returned.presume(partition, replica, absences.is_base(partition, self.shared.node), highest);
             for replica in as_registered(replica, registration).iter().chain([&presumed]) {
-                has_new |= match can_inherit {
-                    true => returned.follow((partition, period), replica, now_ms, || (digest(), highest())),
-                    false => period.follow(replica, now_ms),
+                has_new |= match keeps_past {
+                    false => returned.follow((partition, period), replica, now_ms, || (digest(), highest())),
+                    true => period.follow(replica, now_ms),
                 };
             }
         }

@@ -60,7 +60,7 @@ impl Maintenance {
                     let keeps = keeps && stats(partition).tombstones <= share;
                     let limit = if keeps { retention.aged(partition) } else { u64::MAX };
                     primary.mark_clean(copies, self.cells.appends(partition).transferred, limit);
-                } else if state.uses_protocol_5() {
+                } else {
                     primary.confirm_to_followers();
                 }
             });

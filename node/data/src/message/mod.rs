@@ -283,16 +283,16 @@ pub(super) enum Request {
     Execute(Operation),
     /// Returns keys of a partition, from a position in key-hash space on.
     KeysPage { partition: Partition, from: u64, limit: u32 },
-    /// Counts the live keys of all partitions that the receiver is primary of.
-    Count,
+    /// Keeps the numbers of the later variants.
+    Unused1,
     /// Returns live keys and bytes of each partition that the receiver is primary of.
     Sizes,
     /// Returns the record of this position and version, for a copy on which it is damaged.
     Fetch { partition: Partition, position: u64, version: u64 },
     /// Returns the first keys of a range in partitions that the receiver is primary of.
     KeysInOrder { partitions: Vec<Partition>, range: KeyRange, limit: u32 },
-    /// Counts the live keys with an expiry in all partitions that the receiver is primary of.
-    CountExpiring,
+    /// Keeps the numbers of the later variants.
+    Unused2,
     /// Asks for the damage of these partitions on the receiver, or of all if none is named.
     Damage { partitions: Vec<Partition> },
     /// Deletes the keys of these damaged records (partition, position, version), in partitions that the
@@ -408,8 +408,7 @@ pub(crate) enum Answer {
     },
     /// To `KeysPage`.
     Keys { keys: Vec<Bytes>, next: Option<u64> },
-    /// To `Count`, `CountExpiring`, `Publish` and `NoteReads`; to `RemoveDamaged` the records whose keys are
-    /// deleted.
+    /// To `Publish` and `NoteReads`; to `RemoveDamaged` the records whose keys are deleted.
     Count(u64),
     /// To `Sizes`: partition, keys, bytes.
     Sizes(Vec<(Partition, u64, u64)>),
@@ -489,15 +488,15 @@ pub(super) struct Bulk {
 /// Action of a [`Bulk`] request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum BulkAction {
-    /// Lists position and version of every record, and whether it is a tombstone.
-    Inventory,
+    /// Keeps the numbers of the later variants.
+    Unused,
     /// Returns the keys of the records at these positions.
     Keys(Vec<u64>),
     /// Stores these records; the highest version wins. Rejected if the transfer is closed.
     Store(#[serde(with = "record_bytes")] Vec<Record>),
     /// Returns the records at these positions, including tombstones, as many as fit.
     Records(Vec<u64>),
-    /// Lists like `Inventory` a bounded number of records, from this position on. Protocol 2.
+    /// Lists a bounded number of records, from this position on. Protocol 2.
     InventoryPage { from: u64 },
     /// Stores these records like `Store`, with their times in the history. Protocol 2.
     StoreTimed {
@@ -507,7 +506,7 @@ pub(super) enum BulkAction {
     },
     /// Performs a step by which the replica inherits the primary's history. Protocol 2.
     Inherit(InheritStep),
-    /// Lists like `Inventory` the records at these positions, and those above a version. Protocol 4.
+    /// Lists the records at these positions, and those above a version. Protocol 4.
     Newest { after: u64, positions: Vec<u64> },
     /// Asks an unmerged copy which keys it knows to be deleted without a tombstone. Protocol 5.
     Forgotten,

@@ -41,11 +41,6 @@ impl Moments {
         Arc::new(Self { shared, local, taken: Mutex::default() })
     }
 
-    /// Returns whether the cluster can take moments: all nodes use version 2 of the peer protocol.
-    pub fn are_offered(&self) -> bool {
-        self.shared.state().uses_protocol_2()
-    }
-
     /// Takes a moment. Writes wait for one exchange with all primaries. The caller draws `id` at random, so
     /// that no other client can end the moment.
     ///
@@ -53,9 +48,6 @@ impl Moments {
     /// A partition is not served, or a node was too slow. A later attempt may succeed.
     pub async fn take(self: &Arc<Self>, id: u64) -> Result<Moment, Failure> {
         let view = self.shared.view.load_full();
-        if !view.state.uses_protocol_2() {
-            return Err(no_moment("not all nodes use version 2 of the peer protocol"));
-        }
         if self.taken.lock().len() >= MOMENTS_MAX {
             return Err(no_moment("too many moments are open"));
         }

@@ -47,8 +47,6 @@ pub enum Sighting {
 /// Reason why the commands of a node are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Absence {
-    /// The cluster uses version 1 of the peer protocol, which has no request for them.
-    OldProtocol,
     /// The committed state counts the node as down.
     Down,
     /// A call failed or took too long.
@@ -167,9 +165,7 @@ impl Collector {
         let page = self.recorder.read(self.sources.get(&here).and_then(|source| source.cursor));
         self.on_answer(here, Some(page));
         for &node in state.members.keys().filter(|node| **node != here) {
-            if !state.uses_protocol_2() {
-                self.note_absence(node, Absence::OldProtocol);
-            } else if !state.is_up(node) {
+            if !state.is_up(node) {
                 self.note_absence(node, Absence::Down);
             } else {
                 self.call(node);

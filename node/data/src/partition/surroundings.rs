@@ -76,11 +76,6 @@ pub(crate) trait Surroundings {
         false
     }
 
-    /// Returns whether all nodes take on long work, and know strings in pages.
-    fn uses_protocol_3(&self) -> bool {
-        false
-    }
-
     /// Returns whether a copy that is not merged yet may have a transaction which the primary of this term
     /// does not know.
     fn is_denial_early(&self, _id: caskade_kv::TransactionId, _term: caskade_base::id::Term) -> bool {
@@ -90,11 +85,6 @@ pub(crate) trait Surroundings {
     /// Returns the first version of the present generation, while a copy of an older one may be merged.
     fn generation_start(&self) -> Option<u64> {
         None
-    }
-
-    /// Returns whether all nodes can read a journal with slots.
-    fn uses_protocol_4(&self) -> bool {
-        false
     }
 
     /// Keeps these bytes of this node's disk from writes that add data; `None` if it is far from full.

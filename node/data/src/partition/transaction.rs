@@ -65,10 +65,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         budget: Option<u64>,
     ) -> Result<Decided, Stopped<N::Damage>> {
         check(partition, transaction)?;
-        let (at, uses_protocol_3) = (self.next_at(now), node.uses_protocol_3());
-        let (mut draft, budget) =
-            (Draft::new(at.version.into(), node.functions(), at), budget.filter(|_| uses_protocol_3));
-        draft.divides_strings = uses_protocol_3;
+        let at = self.next_at(now);
+        let mut draft = Draft::new(at.version.into(), node.functions(), at);
         if !transaction.writes() {
             draft.inner_pages = node.inner_pages();
         }
@@ -81,7 +79,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         self.evaluate_all(node, now, draft, transaction).map_err(|stopped| match (stopped, budget) {
             _ if meter.is_some_and(|meter| meter.has_refused()) => Stopped::NoMemory,
             (Stopped::Failed(failure), None) if failure.is_long() => {
-                refused("the command has too many elements while not all nodes use peer protocol 3")
+                refused("the command has too many elements")
             }
             // The entry node needs no message for its reply, and writes pages in steps.
             (Stopped::Failed(failure), Some(_))

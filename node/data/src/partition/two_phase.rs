@@ -250,8 +250,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let lock = std::mem::replace(&mut held.stage, stage);
         (held.bytes, held.time_ms, held.room) = (bytes, time_ms, room);
         (held.since_ms, held.looked_ms) = (now.now_ms, now.now_ms);
-        let is_apart =
-            others_bytes + bytes > sized(INLINE_BYTES_MAX, SMALL_INLINE_BYTES) && node.uses_protocol_4();
+        let is_apart = others_bytes + bytes > sized(INLINE_BYTES_MAX, SMALL_INLINE_BYTES);
         let slot = is_apart.then(|| self.locks.move_to_slot(partition, id, 0)).flatten();
         let is_crowded = slot.is_none() && others_bytes > 0;
         if is_crowded && others_bytes + bytes > JOURNAL_BYTES_MAX.min(now.value_bytes_max) {

@@ -13,7 +13,7 @@ use futures::future::OptionFuture;
 
 use super::front_ends::FrontEnds;
 
-/// The question for a sync. Its answer is the node's epoch, or [`FAILED`]; an earlier release has none.
+/// The question for a sync. Its answer is the node's epoch, or [`FAILED`].
 pub(crate) const SYNC: &str = "sync";
 const FAILED: &str = "failed";
 
@@ -39,18 +39,14 @@ impl FrontEnds {
         }
     }
 
-    /// Lets all nodes that are up sync their stores, and counts the copies that have confirmed it. Returns
-    /// `None` if a node runs a release that cannot do so.
-    pub async fn make_durable(&self) -> Option<Durability> {
+    /// Lets all nodes that are up sync their stores, and counts the copies that have confirmed it.
+    pub async fn make_durable(&self) -> Durability {
         self.make_durable_in(&Vec::from_iter(all_partitions())).await
     }
 
     /// Does the same for some partitions, and asks only the nodes that have them.
-    pub async fn make_durable_in(&self, partitions: &[Partition]) -> Option<Durability> {
+    pub async fn make_durable_in(&self, partitions: &[Partition]) -> Durability {
         let state = self.shared.state();
-        if !state.uses_protocol_2() && state.members.len() > 1 {
-            return None;
-        }
         let entries = || partitions.iter().filter_map(|partition| state.partition(*partition));
         let mut nodes =
             BTreeSet::from_iter(entries().flat_map(|entry| entry.replicas.iter().map(|it| it.node)));
@@ -61,7 +57,11 @@ impl FrontEnds {
         let mut synced = BTreeSet::new();
         for (node, words) in answers {
             let Some(words) = words else { continue };
-            if parse_integer(words.first()?).is_some_and(|epoch| epoch.cast_unsigned() <= state.epoch) {
+            if words
+                .first()
+                .and_then(|word| parse_integer(word))
+                .is_some_and(|epoch| epoch.cast_unsigned() <= state.epoch)
+            {
                 synced.insert(node);
             }
         }
@@ -75,6 +75,6 @@ impl FrontEnds {
             least.is_complete &= least.on_primaries && replicas().all(|node| synced.contains(&node));
             least.is_whole &= least.is_complete && entry.replicas.iter().all(|it| is_counted(&it.node));
         }
-        Some(least)
+        least
     }
 }

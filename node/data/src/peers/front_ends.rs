@@ -90,9 +90,6 @@ impl FrontEnds {
         nodes: Vec<NodeId>,
         words: Vec<Bytes>,
     ) -> Vec<(NodeId, Option<Vec<Bytes>>)> {
-        if !self.shared.state().uses_protocol_2() {
-            return Vec::new();
-        }
         let request = Request::FrontEnd(words);
         let ask = |node: &NodeId| tokio::time::timeout(ANSWER_TIME_MAX, self.shared.ask(*node, &request));
         let answers = join_all(nodes.iter().map(ask)).await;

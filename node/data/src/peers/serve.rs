@@ -11,7 +11,7 @@ use caskade_kv::Once;
 
 use super::durability::SYNC;
 use crate::cells::Reply;
-use crate::message::{Answer, Counted, Listing, MESSAGE_BYTES_MAX, Request};
+use crate::message::{Answer, Listing, MESSAGE_BYTES_MAX, Request};
 use crate::plane::Plane;
 use crate::route::Driver;
 use crate::shared::full;
@@ -69,10 +69,11 @@ impl Plane {
                     plane.walker.local_changes(query).await
                 });
             }
-            Ok(Request::Count) => return self.answer_count(None, Counted::Live, reply),
-            Ok(Request::CountExpiring) => return self.answer_count(None, Counted::Expiring, reply),
+            Ok(Request::Unused1 | Request::Unused2) => return,
             Ok(Request::CountOf { partitions, counted }) => {
-                return self.answer_count(Some(partitions), counted, reply);
+                return self.answer_later(reply, |plane| async move {
+                    plane.walker.local_count_of(partitions, counted).await
+                });
             }
             Ok(Request::Publish(message)) => Answer::Count(self.shared.channels.deliver(message)),
             Ok(Request::Announce { messages, places }) => {
@@ -180,21 +181,6 @@ impl Plane {
                 }
             }),
         }
-    }
-
-    /// Answers with the number of keys of these partitions; `None`: of all that this node is primary of.
-    fn answer_count(
-        self: &Arc<Self>,
-        partitions: Option<Vec<Partition>>,
-        counted: Counted,
-        reply: Responder,
-    ) {
-        self.answer_later(reply, |plane| async move {
-            match partitions {
-                Some(partitions) => plane.walker.local_count_of(partitions, counted).await,
-                None => plane.walker.local_count(counted).await,
-            }
-        });
     }
 
     /// Answers in a task of its own, because the request may wait.

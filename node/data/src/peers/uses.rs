@@ -28,8 +28,7 @@ impl Shared {
         for key in keys.filter(|key| self.heat.selects() && !is_internal(key)) {
             let view = self.view.load();
             let primary = view.primaries[usize::from(partition_of(key))];
-            // Under peer protocol 1 the primary executes the steps, and counts them.
-            if let Some(primary) = primary.filter(|_| view.state.uses_protocol_2()) {
+            if let Some(primary) = primary {
                 reports.entry(primary).or_insert_with(|| vec![USED.into()]).push(key.clone());
             }
         }

@@ -86,32 +86,6 @@ impl Numberings {
         self.walker.is_empty(only).await
     }
 
-    /// Checks that no node keeps the cluster from having other databases than 0. The coordinator may still
-    /// have to raise the version of the peer protocol; until then the router rejects their keys.
-    ///
-    /// # Errors
-    /// The text names those nodes.
-    pub fn check_offered(&self) -> Result<(), String> {
-        let state = self.shared.state();
-        if state.uses_protocol_2() {
-            return Ok(());
-        }
-        let old = state.names_without_protocol_2();
-        if old.is_empty() {
-            return Ok(());
-        }
-        Err(format!(
-            "databases need version 2 of the peer protocol, which these nodes lack: {}; nothing was done; \
-             upgrade them, and remove their setting protocol_max",
-            old.join(", ")
-        ))
-    }
-
-    /// Returns whether all members keep versions and cursors valid across a change.
-    pub fn has_continuity(&self) -> bool {
-        self.shared.state().uses_protocol_5()
-    }
-
     /// Returns for each partition a version above those of its former terms, and below all future ones.
     pub fn term_floors(&self) -> Vec<u64> {
         self.shared
@@ -119,22 +93,6 @@ impl Numberings {
             .partitions()
             .map(|(_, entry)| u64::from(entry.term) * (SEQUENCE_MAX + 1))
             .collect()
-    }
-
-    /// Checks that all members know moves of databases.
-    ///
-    /// # Errors
-    /// The text names the remedy.
-    pub fn check_moves(&self) -> Result<(), String> {
-        let state = self.shared.state();
-        if state.uses_protocol_4() {
-            return Ok(());
-        }
-        Err(format!(
-            "moving a database needs version 4 of the peer protocol, and the cluster uses version {}; \
-             nothing was changed; upgrade all nodes, and remove their setting protocol_max",
-            state.protocol_version
-        ))
     }
 
     /// Waits until every member has the numbering of this epoch, and has finished its commands under earlier
@@ -164,7 +122,7 @@ impl Numberings {
         // With that numbering this node also has all members that could have an earlier one.
         let _ = tokio::time::timeout(limit, self.directory().wait_for(|found| found.since >= since)).await;
         let state = self.shared.state();
-        if !state.uses_protocol_2() {
+        if state.epoch == 0 {
             return Err(Failure::Refused("the cluster is still starting; nothing was changed; retry".into()));
         }
         let ask = async |node: &NodeId| {

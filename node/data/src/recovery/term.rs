@@ -42,7 +42,7 @@ pub fn kept_states(
     confirmed: RecordVersion,
 ) -> KeptStates {
     let Some(entry) = state.partition(partition) else { return KeptStates::PRESENT_ONLY };
-    let has_recoveries = state.uses_protocol_5() && state.replication_factor > 1 && state.members.len() > 1;
+    let has_recoveries = state.replication_factor > 1 && state.members.len() > 1;
     let is_outdated = entry.replica(node).is_some_and(|replica| replica.is_outdated());
     if !has_recoveries || is_outdated || DataBug::CompactsUnconfirmed.is_planted() {
         return KeptStates::PRESENT_ONLY;

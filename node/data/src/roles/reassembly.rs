@@ -109,7 +109,7 @@ impl Roles {
             }
             if let Some(Attempt::Complete { has_reversals }) = last {
                 self.look_back.prepare_promotion();
-                self.shared.propose(if has_reversals && self.shared.state().uses_protocol_6() {
+                self.shared.propose(if has_reversals {
                     Change::ReassembledWithGap { partition, term, base }
                 } else {
                     Change::Reassembled { partition, term, base }

@@ -275,10 +275,7 @@ impl Start<'_> {
                     && absence.starts.last().is_some_and(|it| !it.holders.contains(&named.node))
             };
             self.commit(|primary| Change::BeginTerm { primary, tail, holder }, lacks_holder).await;
-        } else if needs_holder
-            && roles.shared.state().uses_protocol_6()
-            && !roles.shared.damage.is_in(partition)
-        {
+        } else if needs_holder && !roles.shared.damage.is_in(partition) {
             let acknowledges_since_s = Some(roles.shared.time.now_ms() / 1000);
             let is_unrecorded = |absence: &Absence, entry: &PartitionState| {
                 absence.alone_since_s.is_none() && entry.in_sync().count() == 1

@@ -19,6 +19,7 @@ mod way;
 pub use blocking::{Blocking, Delivery, Turn, Waiter};
 pub(crate) use commit::committer::Committer;
 pub use commit::counts::TransactionCounts;
+pub use commit::parallel::commit_serially;
 pub(crate) use driver::request_path;
 pub use driver::{Abort, Body, Done, Driver, Output, Part, Presence, SharedWorkspace, Work, Workspace};
 pub(crate) use forward::router::Router;

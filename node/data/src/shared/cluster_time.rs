@@ -153,10 +153,9 @@ impl Shared {
 
     /// Returns the time in the history for a write that no client sent; `None` if each copy chooses its own.
     pub(crate) fn history_time_ms(&self) -> Option<u64> {
-        let gives_times = self.engine.keeps_history() && self.state().uses_protocol_2();
         let known_ms =
             self.time.with_clock(|clock, now_ms| (!clock.is_guess()).then(|| clock.now_ms(now_ms)));
-        known_ms.filter(|_| gives_times)
+        known_ms.filter(|_| self.engine.keeps_history())
     }
 }
 

@@ -71,8 +71,6 @@ impl Probations {
         for (node, incarnation) in lagging.iter().filter_map(|node| Some((*node, incarnation_of(*node)?))) {
             self.records.entry(node).or_insert(Record { incarnation, ..Record::default() });
         }
-        // Version 1 has no probe: the pauses alone limit the trials.
-        let can_probe = state.uses_protocol_2();
         let mut due = Due::default();
         for (node, record) in &mut self.records {
             if timed_out.contains(node) && record.out_until_ms.is_none() {
@@ -82,7 +80,7 @@ impl Probations {
                 (record.out_until_ms, record.proofs) = (Some(now_ms + record.pause_ms), 0);
                 due.begun.push((*node, record.pause_ms));
             }
-            let is_proven = record.proofs >= PROOFS || !can_probe;
+            let is_proven = record.proofs >= PROOFS;
             if is_proven && record.out_until_ms.is_some_and(|until_ms| now_ms >= until_ms) {
                 (record.out_until_ms, record.passed_ms) = (None, Some(now_ms));
             }
@@ -90,7 +88,7 @@ impl Probations {
             if !proves {
                 record.proofs = 0;
             }
-            if can_probe && !record.probing && state.is_up(*node) && (proves || lagging.contains(node)) {
+            if !record.probing && state.is_up(*node) && (proves || lagging.contains(node)) {
                 record.probing = true;
                 due.probes.push(*node);
             }

@@ -87,12 +87,11 @@ impl Committed {
     }
 
     fn note_generations(&self, state: &ClusterState) {
-        let has_origins = state.uses_protocol_5();
         let given_up = if state.not_returned().is_empty() { Vec::new() } else { state.given_up() };
         for ((partition, entry), start) in state.partitions().zip(&self.generations) {
             let unmerged = entry.replicas.iter().flat_map(|replica| &replica.unmerged);
             let term = unmerged.chain(given_up.get(usize::from(partition))).map(|it| it.first_term).max();
-            let first = version(term.filter(|_| has_origins).unwrap_or(0), 0);
+            let first = version(term.unwrap_or(0), 0);
             start.store(first.max(self.assumed_start.load(Ordering::Relaxed)), Ordering::Release);
         }
     }

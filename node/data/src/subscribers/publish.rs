@@ -110,7 +110,7 @@ impl Shared {
 
     /// Declares the channels of a commit's messages. The commit counts as open while the result lives.
     pub(crate) async fn declare_channels(self: &Arc<Self>, messages: &[Message]) -> Option<Arc<()>> {
-        let state = messages.first().map(|_| self.state()).filter(|state| state.uses_protocol_5())?;
+        let state = messages.first().map(|_| self.state())?;
         let publishers = &self.notifications.gaps.publishers;
         let open = Arc::clone(&publishers.commits);
         if let Some(notice) = publishers.declaration(&state, self.node, messages)
@@ -124,7 +124,7 @@ impl Shared {
 
     /// Ends the subscribers that would get the messages of a commit whose outcome is unknown.
     pub(crate) fn report_unsent(self: &Arc<Self>, messages: &[Message]) {
-        if !messages.is_empty() && self.state().uses_protocol_5() {
+        if !messages.is_empty() {
             let notice = Notice::Unsent(ChannelSet::of(messages));
             self.send_to_all(&wire::encode(&Request::Publisher(notice.clone())).into(), || None);
             self.receive_notice(self.node, notice);

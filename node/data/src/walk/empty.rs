@@ -30,8 +30,7 @@ impl Walker {
     /// # Errors
     /// A node has not answered. It may still empty its partitions, within the time limit of a request.
     pub async fn empty_partitions(&self, only: Option<Database>) -> Result<(), Failure> {
-        let by_node =
-            self.by_primary(all_partitions()).ok().filter(|_| self.shared.state().uses_protocol_2());
+        let by_node = self.by_primary(all_partitions()).ok();
         let until_ms = self.shared.time.now_ms() + self.shared.live.request_timeout_ms();
         let ask = async |(node, partitions): (NodeId, Vec<Partition>)| {
             let emptying = Emptying { partitions, only, until_ms };

@@ -59,9 +59,6 @@ impl Walker {
         range: &KeyRange,
         limit: usize,
     ) -> Result<KeysInOrder, Failure> {
-        if namespace != Namespace::default() && !self.shared.state().uses_protocol_2() {
-            return self.empty_before_protocol_2();
-        }
         let deadline = Instant::now() + Duration::from_millis(self.shared.live.request_timeout_ms());
         let limit = limit.clamp(1, PAGE_KEYS_MAX);
         loop {

@@ -59,16 +59,12 @@ impl Walker {
     pub async fn scan_within(
         &self,
         reach: Reach,
-        mut listing: Listing,
+        listing: Listing,
         cursor: u64,
         limit: usize,
     ) -> Result<ScanPage, Failure> {
-        if !self.shared.state().uses_protocol_2() {
-            // Such a cluster has only the strings of database 0.
-            listing.type_flags.take_if(|flags| *flags == 0);
-            if listing != Listing::default() {
-                return self.empty_before_protocol_2();
-            }
+        if DataBug::ListsWithoutState.is_planted() && self.shared.state().epoch == 0 {
+            return Ok(ScanPage::default());
         }
         let home = listing.namespace.is_together.then(|| home_of(listing.namespace.stored));
         let partitions = home.map_or(all_partitions(), |home| home..home + 1);
@@ -122,16 +118,6 @@ impl Walker {
         }
         let next = if partition >= partitions.end { 0 } else { cursor_at(partition, from) };
         Ok(ScanPage { next, keys })
-    }
-
-    /// Returns the empty answer for keys that need peer protocol 2. Fails without a lease, because a node
-    /// that has just joined does not know the cluster's protocol yet.
-    pub(super) fn empty_before_protocol_2<T: Default>(&self) -> Result<T, Failure> {
-        if self.shared.lease.is_held() || DataBug::ListsWithoutState.is_planted() {
-            Ok(T::default())
-        } else {
-            Err(self.shared.no_primary(0, 0))
-        }
     }
 
     /// Returns the first `count` of these partitions that may have keys for a walk.

@@ -42,12 +42,7 @@ impl Walker {
     /// # Errors
     /// As [`Walker::count`].
     pub async fn count_databases(&self) -> Result<DatabaseSizes, Failure> {
-        if self.shared.state().uses_protocol_2() {
-            return Ok(self.sum_of_partitions(Reach::Cluster, Counted::Databases).await?.1);
-        }
-        let keys @ 1.. = self.count().await? else { return Ok(DatabaseSizes::new()) };
-        // Clients write between the two counts.
-        Ok([(0, DatabaseSize { keys, expiring: self.count_expiring().await?.min(keys) })].into())
+        Ok(self.sum_of_partitions(Reach::Cluster, Counted::Databases).await?.1)
     }
 
     /// Returns the number of the keys of one stored database.
@@ -78,7 +73,6 @@ impl Walker {
     ) -> Result<(u64, DatabaseSizes), Failure> {
         let (began, timeout_ms) = (Instant::now(), self.shared.live.request_timeout_ms());
         let has_waited = |ms| began.elapsed() >= Duration::from_millis(ms);
-        let names_partitions = self.shared.state().uses_protocol_2();
         let (mut total, mut left) = (0, BTreeSet::from_iter(all_partitions()));
         let mut all = DatabaseSizes::new();
         loop {
@@ -86,11 +80,11 @@ impl Walker {
             let by_node = self.by_primary(left.iter().copied());
             let by_node = by_node.map_err(|partition| self.shared.no_primary(partition, 0))?;
             let ask = |(node, partitions): (&NodeId, &Vec<Partition>)| {
-                self.ask_count(*node, partitions.clone(), counted, names_partitions)
+                self.ask_count(*node, partitions.clone(), counted)
             };
             let answers = join_all(by_node.iter().map(ask)).await;
             let mut is_blocked = false;
-            for (partitions, answer) in by_node.values().zip(answers) {
+            for answer in answers {
                 match answer {
                     Answer::CountOf { partitions: done, count } => {
                         total += count;
@@ -99,10 +93,6 @@ impl Walker {
                     Answer::SizesOf { partitions: done, sizes } => {
                         add(&mut all, sizes);
                         left.retain(|partition| done.binary_search(partition).is_err());
-                    }
-                    Answer::Count(count) => {
-                        total += count;
-                        left.retain(|partition| partitions.binary_search(partition).is_err());
                     }
                     Answer::Failed(failure) => return Err(failure),
                     Answer::Locked => is_blocked = true,
@@ -116,50 +106,21 @@ impl Walker {
             if !is_blocked && has_waited(UNSERVED_MS_MAX.min(timeout_ms)) {
                 return Err(self.shared.no_primary(unserved, began.elapsed().as_millis() as u64));
             }
-            if !names_partitions && reach == Reach::Cluster {
-                // A node counts all its partitions, so a second answer would count some of them twice.
-                (total, left) = (0, all_partitions().collect());
-            }
             tokio::time::sleep(UNSERVED_PAUSE).await;
         }
     }
 
-    /// Asks a node for the keys of these partitions; without `names_partitions`, of all that it leads.
+    /// Asks a node for the keys of these partitions.
     pub(super) async fn ask_count(
         &self,
         node: NodeId,
         partitions: Vec<Partition>,
         counted: Counted,
-        names_partitions: bool,
     ) -> Answer {
-        let request = match counted {
-            _ if node == self.shared.node => return self.local_count_of(partitions, counted).await,
-            _ if names_partitions => Request::CountOf { partitions, counted },
-            Counted::Live => Request::Count,
-            Counted::Expiring => Request::CountExpiring,
-            Counted::Databases => Request::CountOf { partitions, counted },
-        };
-        self.shared.ask(node, &request).await
-    }
-
-    /// Counts the keys of all partitions that this node is primary of, if it serves them all in time.
-    pub(crate) async fn local_count(&self, counted: Counted) -> Answer {
-        let wait_ms = UNSERVED_MS_MAX.min(self.shared.live.request_timeout_ms() / 2);
-        let deadline = Instant::now() + Duration::from_millis(wait_ms);
-        loop {
-            let (view, own) = (self.shared.view.load_full(), Some(self.shared.node));
-            let is_own = |partition: &Partition| view.primaries.get(usize::from(*partition)) == Some(&own);
-            let led: Vec<Partition> = all_partitions().filter(is_own).collect();
-            match self.local_count_of(led.clone(), counted).await {
-                // Without any partition, this node has an older or a newer state than the sender.
-                Answer::CountOf { partitions, count } if partitions == led && !led.is_empty() => {
-                    return Answer::Count(count);
-                }
-                answer @ (Answer::Failed(_) | Answer::Locked) => return answer,
-                _ if Instant::now() >= deadline => return self.shared.not_primary(),
-                _ => tokio::time::sleep(UNSERVED_PAUSE).await,
-            }
+        if node == self.shared.node {
+            return self.local_count_of(partitions, counted).await;
         }
+        self.shared.ask(node, &Request::CountOf { partitions, counted }).await
     }
 
     /// Counts the keys of those of these partitions that this node serves.

@@ -64,9 +64,9 @@ impl Walker {
         vacant
     }
 
-    /// Returns no group if a partition has no primary, or the nodes cannot count chosen partitions.
+    /// Returns no group if a partition has no primary.
     fn groups(&self, partitions: impl Iterator<Item = Partition>) -> Vec<Group> {
-        let by_node = self.by_primary(partitions).ok().filter(|_| self.shared.state().uses_protocol_2());
+        let by_node = self.by_primary(partitions).ok();
         by_node.into_iter().flatten().collect()
     }
 
@@ -91,7 +91,7 @@ impl Walker {
 
     /// Returns the number of the keys in a group; `None` unless its primary has counted all partitions.
     async fn keys_in(&self, (node, asked): &Group, only: Option<Database>) -> Option<u64> {
-        let answer = self.ask_count(*node, asked.clone(), Counted::Databases, true).await;
+        let answer = self.ask_count(*node, asked.clone(), Counted::Databases).await;
         let Answer::SizesOf { partitions, mut sizes } = answer else { return None };
         sizes.retain(|stored, _| only.is_none_or(|only| only == *stored));
         (partitions == *asked).then(|| sizes.values().map(|size| size.keys).sum())

@@ -35,7 +35,7 @@ pub(crate) async fn set_limit(node: &dyn Node, number: u16, limit: Option<Limit>
             moves::check_access(&numbering.databases, number, None).map_err(|bar| bar.to_string())?;
         }
         let document = node.document(DocumentName::LIMITS);
-        let text = capacity.with_limit(&document, (&numbering.databases, number), limit)?;
+        let text = capacity.with_limit(&document, (&numbering.databases, number), limit);
         let written = node.write_document(DocumentName::LIMITS, document.since, text.into()).await;
         let unknown = "the coordinator did not confirm the limit; it may or may not have changed; repeat the \
                        command; `caskctl status` shows which nodes are down";

@@ -36,9 +36,8 @@ pub(crate) fn stored_version(seen: u64, offset: u64) -> u64 {
 pub(crate) struct Mark(Option<u64>);
 
 impl Mark {
-    pub(crate) fn of(plane: &Plane, numbering: &Numbering, number: u16) -> Self {
+    pub(crate) fn of(numbering: &Numbering, number: u16) -> Self {
         let changes = numbering.changes.get(&number).filter(|_| !planted(Mutation::CursorOutlivesSwitch));
-        let changes = changes.filter(|_| plane.numberings().has_continuity());
         Self(changes.map(|changes| changes & MARK_MASK))
     }
 
@@ -52,7 +51,7 @@ impl Mark {
     pub(crate) fn after_end(self, plane: &Plane, number: u16, place: u64) -> u64 {
         let now = plane.directory().present();
         let may_switch = now.is_held && now.paused() == Some(number);
-        if may_switch || Self::of(plane, &now, number) != self { place.max(MARK_MASK + 1) } else { 0 }
+        if may_switch || Self::of(&now, number) != self { place.max(MARK_MASK + 1) } else { 0 }
     }
 
     /// Returns the cursor of a place.
@@ -77,9 +76,6 @@ pub(super) async fn raise_offsets(
     after: &mut Databases,
     switched: Option<&[u64]>,
 ) -> Result<(), String> {
-    if !plane.numberings().has_continuity() {
-        return Ok(());
-    }
     let floors = &plane.numberings().term_floors();
     let newest = async |partitions: Range<Partition>| {
         let asked = futures::stream::iter(partitions).map(|partition| async move {

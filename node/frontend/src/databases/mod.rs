@@ -35,9 +35,6 @@ const WAIT_MAX: Duration = Duration::from_secs(8);
 pub(super) struct Selected {
     number: u16,
     namespace: Namespace,
-    /// Whether the client has asked for another database, which the cluster cannot offer yet. Many clients
-    /// ignore that error, so their commands on keys are rejected.
-    is_refused: bool,
     /// The pass by which the mover of a database has selected the spare one.
     pass: Option<u16>,
     /// Whether a move keeps the connection from the keys, by `numbering`.
@@ -51,7 +48,7 @@ impl Selected {
         let (user, numbering) = DirectoryUser::new(directory);
         let namespace = numbering.namespace(0);
         // Database 0 is never the spare one.
-        (Self { number: 0, namespace, is_refused: false, pass: None, is_barred: false, numbering }, user)
+        (Self { number: 0, namespace, pass: None, is_barred: false, numbering }, user)
     }
 
     pub(super) fn number(&self) -> u16 {
@@ -71,10 +68,6 @@ impl Selected {
         self.numbering.databases.version_offset(self.number)
     }
 
-    pub(super) fn is_refused(&self) -> bool {
-        self.is_refused
-    }
-
     /// Returns whether the client's keys are stored keys as they are.
     #[inline]
     pub(super) fn is_plain(&self) -> bool {
@@ -84,7 +77,7 @@ impl Selected {
     /// Returns whether commands on keys are accepted.
     #[inline]
     pub(super) fn is_usable(&self) -> bool {
-        !self.is_refused && !self.is_barred
+        !self.is_barred
     }
 
     /// Checks that no move keeps the connection from the keys under this numbering.
@@ -96,13 +89,13 @@ impl Selected {
     }
 
     pub(super) fn select(&mut self, number: u16) {
-        (self.number, self.is_refused, self.pass) = (number, false, None);
+        (self.number, self.pass) = (number, None);
         self.follow();
     }
 
     /// Selects the spare database, as the mover.
     pub(super) fn select_spare(&mut self, moving: Move) {
-        (self.number, self.is_refused, self.pass) = (moving.spare, false, Some(moving.pass));
+        (self.number, self.pass) = (moving.spare, Some(moving.pass));
         self.follow();
     }
 
@@ -116,10 +109,6 @@ impl Selected {
     #[inline]
     pub(super) fn enter(&self, user: &DirectoryUser) -> bool {
         user.enter() && self.numbering.paused() != Some(self.number)
-    }
-
-    pub(super) fn refuse(&mut self) {
-        self.is_refused = true;
     }
 
     /// Waits for the present numbering, and for the end of its database's pause. The connection has no
@@ -288,7 +277,7 @@ impl Standstill {
     /// command in flight of its connection. Returns `None` if the cluster cannot hold its numbering now.
     /// Another client may change the databases during the call.
     pub(super) async fn begin(node: &dyn Node) -> Option<Self> {
-        let numberings = node.plane().state().uses_protocol_2().then(|| node.plane().numberings())?;
+        let numberings = (node.plane().state().epoch > 0).then(|| node.plane().numberings())?;
         let directory = numberings.directory();
         let (_excuse, deadline) = (directory.excuse(), Instant::now() + WAIT_MAX);
         let mut since = 0;

@@ -142,7 +142,7 @@ impl Step {
 async fn sync_copies(plane: &Plane) -> Result<(), Failure> {
     // A round also fails if this node has yet to follow the newest state.
     for _ in 0..SYNC_ROUNDS_MAX {
-        if plane.front_ends().make_durable().await.is_none_or(|found| found.is_complete) {
+        if plane.front_ends().make_durable().await.is_complete {
             return Ok(());
         }
     }
@@ -156,7 +156,6 @@ async fn check_spare(
     database: u16,
     spare: u16,
 ) -> Result<(), ChangeError> {
-    plane.numberings().check_moves().map_err(ChangeError::Unfit)?;
     let why = if spare == database {
         "it is the one that moves"
     } else if spare == 0 {

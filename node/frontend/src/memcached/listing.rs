@@ -24,7 +24,7 @@ pub(super) async fn page(
     numbering: &Numbering,
     cursor: u64,
 ) -> Result<(Vec<u8>, Option<u64>), Failure> {
-    let mark = Mark::of(plane, numbering, 0);
+    let mark = Mark::of(numbering, 0);
     let listing = Listing { namespace: numbering.namespace(0), type_flags: Some(0) };
     let page = plane.walker().scan_of(listing, mark.place(cursor), PAGE_KEYS).await?;
     let inspect = |key: &Bytes| plane.submit(Operation { key: key.clone(), action: Action::Inspect });

@@ -181,8 +181,6 @@ pub(super) enum Shape {
     Record(Correction),
     /// The written version plus this offset, or null (CASK.CAS).
     NewVersion(u64),
-    /// An empty list, or an error if the key exists: SORT while no key can hold a collection.
-    NoList,
     /// The new number and the one that was added (INCREX).
     Sum,
     /// As `Sum`, for decimal numbers.
@@ -212,7 +210,6 @@ impl Shape {
                 | Self::Frequency
                 | Self::IdleTime
                 | Self::Versioned(_)
-                | Self::NoList
                 | Self::ReadingCall
         )
     }
@@ -298,8 +295,6 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
         (Shape::Frequency | Shape::IdleTime, Outcome::Meta(meta)) => {
             encode_use(meta.is_some(), shape, to, tally);
         }
-        (Shape::NoList, Outcome::Meta(None)) => to.array(0),
-        (Shape::NoList, Outcome::Meta(Some(_))) => write_error(WRONG_TYPE, to, tally),
         (
             Shape::Digest | Shape::Dump | Shape::Encoding | Shape::References | Shape::Versioned(_),
             Outcome::Entry(None),

@@ -44,9 +44,8 @@ pub(super) fn check(
     let is_idle = pipeline.is_empty() && order.slice.is_empty();
     if is_idle {
         (order.in_flight, order.slice_bytes, order.queued_weight) = (InFlight::Nothing, 0, 0);
-        // Stale reads are in no order. The peer protocol never goes back.
-        order.is_total =
-            order.is_wanted && !client.readonly && (order.is_total || server.driver.orders_pipelines());
+        // Stale reads are in no order.
+        order.is_total = order.is_wanted && !client.readonly;
     }
     let Some(command) = command else { return ControlFlow::Continue(()) };
     let blocks = command.blocks(args);

@@ -301,19 +301,6 @@ async fn scripts_answer_as_in_redis() {
 }
 
 #[tokio::test]
-async fn scripts_under_protocol_1_write_strings_but_no_collections() {
-    let (mut stream, _, _stop) = serve_on(TestNode::of_protocol(1, 1 << 20), limits()).await;
-    let add = "EVAL \"return {redis.call('incr','near'), redis.call('incr','far')}\" 0\r\n";
-    ask(&mut stream, add, "*2\r\n:1\r\n:1\r\n").await;
-    for key in ["list", "slow"] {
-        let push = format!("EVAL \"redis.call('incr','far') redis.pcall('lpush',KEYS[1],1)\" 1 {key}\r\n");
-        ask(&mut stream, &push, "-TRYAGAIN this command needs version 2 of the peer protocol").await;
-        while stream.read_u8().await.unwrap() != b'\n' {}
-    }
-    ask(&mut stream, "DBSIZE\r\nGET far\r\n", ":2\r\n$1\r\n1\r\n").await;
-}
-
-#[tokio::test]
 async fn scripts_on_one_key_are_atomic_and_an_endless_one_is_killed() {
     let (mut stream, addr, _stop) = serve(limits()).await;
     let source = "local n = redis.call('get', KEYS[1]) or 0 return redis.call('set', KEYS[1], n + 1)";

@@ -39,9 +39,6 @@ impl Watch for Trees {
                 if self.checked.insert((index, number), head.version) == Some(head.version) && !has_turn {
                     continue;
                 }
-                if !world.log.state().uses_protocol_2() {
-                    return Err(format!("node {number} has the head {key:?} under protocol 1"));
-                }
                 reached(&process.engine, &head).map_err(|why| format!("{key:?} on node {number} {why}"))?;
             }
         }

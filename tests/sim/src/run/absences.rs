@@ -78,8 +78,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
         takeovers: false,
         is_old: false,
     };
-    let mut settings = Settings::default();
-    settings.protocol_max = if seed.is_multiple_of(RARE_EVERY) { 3 } else { 0 };
+    let settings = Settings::default();
     let world = World::with_settings(u64::from(rng.random::<u32>()) * PLAIN_WORLDS, &shape, settings);
     let trace = world.trace();
     let is_balanced = outlasts_votes || rng.random();
@@ -303,12 +302,10 @@ impl Absences {
             return Some("the failover is not done".to_owned());
         }
         match self.keys.remembered(&world) {
-            Some(_) if !state.uses_protocol_4() => held.is_none().then(|| "no node has a backlog".into()),
             Some(key) => {
                 Some(format!("{key:?} keeps its tombstone: {}", state.partition(partition_of(&key))?))
             }
-            None if state.uses_protocol_4() => held,
-            None => Some("all tombstones are gone, although a copy needs them".to_owned()),
+            None => held,
         }
     }
 

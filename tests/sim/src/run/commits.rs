@@ -21,7 +21,6 @@ use crate::resp::tracking::Caches;
 use crate::resp::votes::Ambush;
 use crate::resp::{counts, deliveries, full, moves, sentinels, sharing, strangers};
 use crate::schedule::{Schedule, draw};
-use crate::settings::{self, Choice};
 use crate::world::{Shape, World};
 
 /// Length of an attack, in milliseconds.
@@ -89,11 +88,8 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
     };
     let (mut settings, upgrades) =
         (Settings::default(), profile == Profile::Order && seed.is_multiple_of(UPGRADE_EVERY));
-    settings.protocol_max = if upgrades { 2 + (seed / UPGRADE_EVERY % 2) as u16 } else { 0 };
-    // With a demanded follower, older protocols leave the outcome of a transaction unknown.
-    if profile == Profile::Deliveries && !settings::has(Choice::DemandedFollower) {
-        settings.protocol_max = [0, 0, 0, 2, 3][(seed % 5) as usize];
-    }
+    settings.protocol_max = if upgrades { caskade_api::PROTOCOL_MIN } else { 0 };
+    caskade_data::commit_serially(profile == Profile::Deliveries && seed % 5 == 3);
     settings.single_master = profile == Profile::Sentinels && seed.is_multiple_of(3);
     if profile == Profile::Steps {
         settings.page_bytes = 64;
@@ -208,7 +204,7 @@ async fn order(world: &Arc<Mutex<World>>, rng: &mut StdRng, upgrades: bool) -> R
         _ => draw(rng, Attack { profile: Profile::Mixed, scene: None }, nodes, LENGTH_MS),
     };
     schedule.retain(|(due, _)| *due < 2 * LENGTH_MS);
-    let pipelines = Pipelines::new(world, rng.random(), !upgrades);
+    let pipelines = Pipelines::new(world, rng.random(), true);
     try_join(attack(world, &schedule, || pipelines.stop()), pipelines.run()).await?;
     Ok((pipelines.finish(rng).await?, schedule.len() as u64))
 }

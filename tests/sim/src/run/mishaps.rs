@@ -40,7 +40,7 @@ pub(super) async fn play(
         let voters = world.lock().log.voters().len();
         let is_stable = voters >= 3 && state.placement.leaving.is_empty();
         let Some(&node) = members.choose(rng) else { break };
-        if !is_stable || !state.uses_protocol_6() {
+        if !is_stable {
             break;
         }
         if mishap == Choice::CopiedDirectory {

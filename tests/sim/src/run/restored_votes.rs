@@ -73,8 +73,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng) -> Result<Report, Faile
     };
     let mut settings = Settings::default();
     settings.page_bytes = 64;
-    // Peer protocol 2 commits serially.
-    settings.protocol_max = if rng.random_ratio(1, 6) { 2 } else { 0 };
+    caskade_data::commit_serially(rng.random_ratio(1, 6));
     let world = Arc::new(Mutex::new(World::with_settings(rng.random(), &shape, settings)));
     let trace = world.lock().trace();
     let mut nodes = [0, 1, 2];

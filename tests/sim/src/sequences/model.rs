@@ -97,7 +97,6 @@ pub(super) struct Machine {
 #[derive(Clone, Debug)]
 pub(super) struct Model {
     layout: Layout,
-    protocol: u16,
     pub(super) state: ClusterState,
     pub(super) voters: BTreeSet<NodeId>,
     pub(super) machines: Vec<Machine>,
@@ -123,10 +122,9 @@ fn number(node: NodeId) -> usize {
 
 impl Model {
     /// Creates a whole cluster with one write.
-    pub(super) fn new(layout: Layout, protocol: u16) -> Self {
+    pub(super) fn new(layout: Layout) -> Self {
         let mut model = Self {
             layout,
-            protocol,
             state: ClusterState::default(),
             voters: BTreeSet::from([id(0)]),
             machines: Vec::new(),
@@ -365,7 +363,7 @@ impl Model {
     fn write(&mut self, change: KeyChange) -> Result<(), String> {
         let Some((at, primary)) = self.serving() else { return Ok(()) };
         let followers = Vec::from_iter(self.entry().followers().map(|replica| number(replica.node)));
-        if followers.is_empty() && !self.layout.writes_alone && self.state.uses_protocol_7() {
+        if followers.is_empty() && !self.layout.writes_alone {
             return self.check_refusal();
         }
         if !followers.iter().all(|follower| self.acts(*follower))
@@ -412,7 +410,7 @@ impl Model {
     }
 
     fn may_be_alone(&mut self, at: usize, primary: PrimaryRef) -> bool {
-        if self.state.uses_protocol_5() && self.state.may_write_alone(&self.voters) {
+        if self.state.may_write_alone(&self.voters) {
             self.commit(&[Change::WriteAlone { node: id(at), incarnation: primary.incarnation, time_s: 0 }]);
         }
         self.state.absences().of(PARTITION).is_none_or(|absence| absence.writes_alone)
@@ -576,7 +574,7 @@ impl Model {
         self.state.apply(&[Change::Register(announcement)]);
         self.commit(&[Change::Started(started)]);
         // The primary waits for the other copies, which have every write unless one had no second disk.
-        let regains_all = self.state.uses_protocol_7() && self.exposed == 0 && self.layout.losses == 1;
+        let regains_all = self.exposed == 0 && self.layout.losses == 1;
         self.may_lack |= is_copy && self.entry().primary() == Some(id(at)) && !regains_all;
     }
 
@@ -666,7 +664,7 @@ impl Model {
             weight,
             weight_given: true,
             build: String::new(),
-            protocol: self.protocol,
+            protocol: caskade_api::PROTOCOL_MAX,
             protocol_min: 1,
             store: StoreCondition::Whole,
         }

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{LIMIT, ask, shown, until_protocol_2};
+use super::{LIMIT, ask, shown};
 
 const STEPS: usize = 1200;
 /// Commands that may stand in a transaction. `K` is a key, `D` a database, `N` a new number.
@@ -75,7 +75,6 @@ fn normal(reply: &Reply) -> String {
 fn random_commands_on_databases_are_answered_as_by_redis() {
     with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
         let redis = Reference::start_alone().await?;
-        until_protocol_2(cluster).await?;
         let connect = |addr: &String| Ok((Wire::connect(addr)?, Wire::connect(redis.addr())?));
         let mut clients = cluster.addrs().iter().map(connect).collect::<Result<Vec<_>>>()?;
         ensure!(ask(&mut clients[0].0, "CASK.DATABASES TOGETHER 0")? == "OK");

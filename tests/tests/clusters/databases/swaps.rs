@@ -6,14 +6,13 @@ use anyhow::{Context as _, Result, ensure};
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{Builder, Cluster, eventually, with_cluster};
 
-use super::{LIMIT, ask, memcached, shown, talk, until_protocol_2};
+use super::{LIMIT, ask, memcached, shown, talk};
 
 const SWAPS: usize = 11;
 
 #[test]
 fn swap_is_one_step_on_all_nodes_and_survives_their_failures() {
     with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
-        until_protocol_2(cluster).await?;
         let addrs = cluster.addrs();
         tokio::task::block_in_place(|| swap_under_load(&addrs))?;
         ensure!(memcached(cluster, "get name\r\n")? == "VALUE name 0 5");

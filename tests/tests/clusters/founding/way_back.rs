@@ -18,11 +18,10 @@ async fn upgrade_check(cluster: &Cluster) -> Result<String> {
 
 #[test]
 fn one_capped_node_holds_the_switch_and_cannot_return_capped_after_it() {
-    with_cluster(Builder::new(2).node_variable(0, CAP, "1"), LIMIT, async |cluster| {
-        ensure!(cluster.node(1)?.status().await?.protocol == 1);
+    with_cluster(Builder::new(2).node_variable(0, CAP, "6"), LIMIT, async |cluster| {
+        ensure!(cluster.node(1)?.status().await?.protocol == 6);
         let shown = upgrade_check(cluster).await?;
         ensure!(shown.contains("the way back is open"), "{shown}");
-        ensure!(!cluster.node(1)?.data_dir().join("store/marks.kept").exists(), "a file of version 2");
 
         cluster.node_mut(0)?.set_variable(CAP, None);
         cluster.node_mut(0)?.restart().await?;
@@ -37,7 +36,7 @@ fn one_capped_node_holds_the_switch_and_cannot_return_capped_after_it() {
         cluster.wait_converged(SOON).await?;
         let node = cluster.node_mut(1)?;
         node.stop().await?;
-        node.set_variable(CAP, Some("1"));
+        node.set_variable(CAP, Some("6"));
         node.spawn()?;
         let refused = node.wait_end(SOON).await?.refusal()?;
         ensure!(refused.contains("protocol_max"), "{refused}");

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use caskade_api::PROTOCOL_MAX;
+use caskade_api::{PROTOCOL_MAX, PROTOCOL_MIN};
 use caskade_engine::spaces::home_of;
 use caskade_tests::oracle::History;
 use caskade_tests::{
@@ -13,8 +13,8 @@ use caskade_tests::{
 
 use super::rounds::Rounds;
 use super::{
-    FIFTH, FIRST, FOURTH, LAST, SECOND, STEP_MAX, THIRD, UPGRADE_LIMIT, check_keys, collections, databases,
-    ensure_protocol, ensure_whole, files_of, identity, is_since, keys, program_of, use_release, versions,
+    FIFTH, FIRST, FOURTH, LAST, SECOND, SIXTH, STEP_MAX, THIRD, UPGRADE_LIMIT, check_keys, collections,
+    databases, ensure_protocol, ensure_whole, files_of, identity, keys, program_of, use_release, versions,
 };
 
 /// The program with which a node starts again.
@@ -25,10 +25,6 @@ enum Build {
     HeldBack,
     New,
 }
-
-/// Two nodes are upgraded, one of them returns to the release, and then all are upgraded.
-const PARTLY_BACK: [(usize, Build); 5] =
-    [(0, Build::New), (1, Build::New), (0, Build::Old), (0, Build::New), (2, Build::New)];
 
 /// All nodes are upgraded with the protocol of the release, return to it, and are upgraded for good.
 const WHOLLY_BACK: [[(usize, Build); 3]; 3] = [all(Build::HeldBack), all(Build::Old), all(Build::New)];
@@ -74,32 +70,52 @@ fn upgrade_of_13ac6ed_after_a_kill_of_all_nodes_under_load_loses_nothing() {
 
 #[test]
 #[ignore = "needs the programs of a release: bash tests/releases/run"]
-fn upgrade_of_8164da6_node_by_node_and_back_under_load_fails_no_request() {
-    upgrade_node_by_node(SECOND, &PARTLY_BACK);
+fn running_cluster_of_each_old_release_is_refused_and_upgraded_after_a_stop() {
+    for old in [SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
+        refuse_and_upgrade_after_a_stop(old, Builder::new(3));
+    }
 }
 
 #[test]
-#[ignore = "needs the programs of a release: bash tests/releases/run"]
-fn upgrade_of_9eda546e_node_by_node_and_back_under_load_fails_no_request() {
-    upgrade_node_by_node(THIRD, &PARTLY_BACK);
+fn last_release_with_an_older_protocol_is_refused_and_upgraded_after_a_stop() -> Result<()> {
+    if has_last_release()? {
+        refuse_and_upgrade_after_a_stop(LAST, Builder::new(3).variable("CASKADE_PROTOCOL_MAX", "5"));
+    }
+    Ok(())
 }
 
-#[test]
-#[ignore = "needs the programs of a release: bash tests/releases/run"]
-fn upgrade_of_4eb06182_node_by_node_and_back_under_load_fails_no_request() {
-    upgrade_node_by_node(FOURTH, &PARTLY_BACK);
-}
+fn refuse_and_upgrade_after_a_stop(old: &str, builder: Builder) {
+    let prepare = |cluster: &mut Cluster| use_release(cluster, Some(old));
+    with_prepared(builder, UPGRADE_LIMIT, prepare, async |cluster| {
+        keys::write(cluster.node(0)?, async || Ok(())).await?;
+        let before = identity(cluster).await?;
+        let node = cluster.node_mut(2)?;
+        node.stop().await?;
+        let files = files_of(&node.data_dir())?;
+        use_build(node, old, Build::New)?;
+        node.spawn()?;
+        let refusal = node.wait_end(STEP_MAX).await?.refusal()?;
+        ensure!(refusal.contains("stop all nodes") && refusal.contains("release 0.5.0"), "{refusal}");
+        ensure!(files_of(&node.data_dir())? == files, "a file was changed");
 
-#[test]
-#[ignore = "needs the programs of a release: bash tests/releases/run"]
-fn upgrade_of_20c9f0b0_node_by_node_and_back_under_all_kinds_of_writes() {
-    upgrade_node_by_node(FIFTH, WHOLLY_BACK.as_flattened());
-}
+        // The third member stays down, with the announcement of its old program.
+        let away = cluster.take_node(2)?;
+        let load = Workload::new(cluster.addrs(), 4).start();
+        progress(&load).await?;
+        cluster.kill9_all()?;
+        let mut history = load.stop().await?;
+        cluster.nodes_mut().iter_mut().try_for_each(|node| use_build(node, old, Build::New))?;
+        cluster.restart_all().await?;
+        let load = Workload::new(cluster.addrs(), 4).seed(2).start();
+        progress(&load).await?;
+        history.merge(load.stop().await?);
+        ensure_protocol(cluster, PROTOCOL_MIN).await?;
 
-#[test]
-#[ignore = "needs the programs of a release: bash tests/releases/run"]
-fn upgrade_of_20c9f0b0_while_one_node_is_away() {
-    upgrade_while_one_node_is_away(FIFTH);
+        cluster.put_node(away);
+        cluster.restart_all().await?;
+        ensure_whole(cluster, &before).await?;
+        history.check(&mut cluster.node(2)?.client().await?).await
+    });
 }
 
 /// Returns whether the programs of the last release are built; otherwise the test is skipped.
@@ -165,7 +181,7 @@ fn topology_snapshot_passes_from_the_last_release_to_this_build_and_back() -> Re
 /// Selects the program of the node's next start.
 fn use_build(node: &mut Node, old: &str, build: Build) -> Result<()> {
     node.set_caskd((build == Build::Old).then(|| program_of(old, "caskd")).transpose()?);
-    let protocol_max = (build == Build::HeldBack).then(|| versions::protocol_of(old).to_string());
+    let protocol_max = (build == Build::HeldBack).then(|| PROTOCOL_MIN.to_string());
     node.set_variable("CASKADE_PROTOCOL_MAX", protocol_max.as_deref());
     Ok(())
 }
@@ -181,7 +197,7 @@ fn upgrade_while_one_node_is_away(old: &str) {
             let load = Workload::new(cluster.addrs()[..2].to_vec(), 4).seed(index as u64 + 1).start();
             progress(&load).await?;
             history.merge(load.stop().await?);
-            ensure!(cluster.node(0)?.status().await?.protocol == versions::protocol_of(old));
+            ensure!(cluster.node(0)?.status().await?.protocol == PROTOCOL_MIN);
             cluster.node_mut(index)?.set_caskd(None);
             cluster.node_mut(index)?.restart().await?;
         }
@@ -194,27 +210,19 @@ fn upgrade_node_by_node(old: &str, steps: &[(usize, Build)]) {
     let prepare = |cluster: &mut Cluster| use_release(cluster, Some(old));
     with_prepared(Builder::new(3), UPGRADE_LIMIT, prepare, async |cluster| {
         keys::write(cluster.node(0)?, async || Ok(())).await?;
-        if is_since(old, THIRD) {
-            collections::write(cluster.node(0)?).await?;
-        }
-        if is_since(old, FOURTH) {
-            databases::write(cluster.node(0)?).await?;
-        }
-        let mut rounds =
-            if is_since(old, FIFTH) { Some(Rounds::begin(cluster.node(0)?).await?) } else { None };
-        if rounds.is_some() {
-            wait_for_balanced_databases(cluster).await?;
-        }
+        collections::write(cluster.node(0)?).await?;
+        databases::write(cluster.node(0)?).await?;
+        let mut rounds = Rounds::begin(cluster.node(0)?).await?;
+        wait_for_balanced_databases(cluster).await?;
         let before = identity(cluster).await?;
-        let protocol = versions::protocol_of(old);
         let mut history = History::default();
         for (seed, &(index, build)) in (1..).zip(steps) {
-            ensure_protocol(cluster, protocol).await?;
+            ensure_protocol(cluster, PROTOCOL_MIN).await?;
             use_build(cluster.node_mut(index)?, old, build)?;
-            let restarted = restart_under_load(cluster, index, seed, rounds.as_mut()).await;
+            let restarted = restart_under_load(cluster, index, seed, &mut rounds).await;
             history.merge(restarted.with_context(|| format!("step {seed}: node {index} becomes {build:?}"))?);
             keys::check(cluster.node(index)?).await?;
-            for node in cluster.nodes().iter().filter(|_| is_since(old, THIRD)) {
+            for node in cluster.nodes() {
                 check_keys(old, node).await?;
                 collections::use_and_flush(node).await?;
             }
@@ -248,7 +256,7 @@ async fn restart_under_load(
     cluster: &mut Cluster,
     index: usize,
     seed: u64,
-    mut rounds: Option<&mut Rounds>,
+    rounds: &mut Rounds,
 ) -> Result<History> {
     // A client of the stopped node would lose its connection, which is no error of the cluster.
     let mut others = cluster.addrs();
@@ -264,7 +272,7 @@ async fn restart_under_load(
         Ok(())
     };
     let write = async {
-        while let Some(rounds) = rounds.as_mut().filter(|_| !is_done.get()) {
+        while !is_done.get() {
             rounds.write(&others).await?;
         }
         anyhow::Ok(())
@@ -272,9 +280,7 @@ async fn restart_under_load(
     tokio::try_join!(restart, write)?;
     let history = load.stop().await?;
     ensure!(history.errors().is_empty(), "requests failed: {:#?}", history.errors());
-    if let Some(rounds) = rounds {
-        rounds.check(cluster.node(index)?).await?;
-    }
+    rounds.check(cluster.node(index)?).await?;
     Ok(history)
 }
 

@@ -22,18 +22,6 @@ fn version_of(release: &str) -> &str {
     }
 }
 
-/// Returns the peer protocol of a release that can be upgraded node by node.
-pub(super) fn protocol_of(release: &str) -> u16 {
-    match release {
-        SECOND => 1,
-        THIRD => 2,
-        FOURTH => 3,
-        FIFTH => 4,
-        SIXTH => 5,
-        _ => 6,
-    }
-}
-
 async fn output(program: &str, args: &[&str]) -> Result<String> {
     let mut command = Command::new(binary(program)?);
     command.args(args);

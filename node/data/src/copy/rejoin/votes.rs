@@ -57,13 +57,11 @@ fn pages_and_writes(records: Vec<Record>) -> (Vec<Record>, Vec<Record>) {
 }
 
 impl Rejoiner {
-    /// Returns whether a takeover has left the copy behind. Before peer protocol 5 the state does not show
-    /// that.
+    /// Returns whether a takeover has left the copy behind.
     pub(super) fn is_takeover(&self, merge: &Merge) -> bool {
         let state = self.shared.state();
         let given_up = state.given_up().get(usize::from(merge.transfer.partition)).copied();
-        !state.uses_protocol_5()
-            || merge.rule.unmerged.seen.is_some()
+        merge.rule.unmerged.seen.is_some()
             || given_up.is_some_and(|it| {
                 it.first_term >= merge.rule.unmerged.first_term || merge.rule.common.is_some()
             })

@@ -72,7 +72,6 @@ struct Store {
     records: BTreeMap<Bytes, Record>,
     damaged: Option<Bytes>,
     is_at_minimum: bool,
-    uses_protocol_4: bool,
 }
 
 impl Surroundings for Store {
@@ -81,10 +80,6 @@ impl Surroundings for Store {
     fn published(&self, key: &[u8]) -> Result<Option<Record>, Unknown<()>> {
         let is_damaged = self.damaged.as_deref() == Some(key);
         if is_damaged { Err(Unknown::Damaged(())) } else { Ok(self.records.get(key).cloned()) }
-    }
-
-    fn uses_protocol_4(&self) -> bool {
-        self.uses_protocol_4
     }
 
     fn stage_ms(&self) -> u64 {

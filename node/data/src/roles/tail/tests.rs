@@ -63,7 +63,7 @@ impl Disk {
             Vec::from_iter(self.adding(key, numbers).into_iter().map(|(key, it)| (key, it.into())));
         let (partition, stored) = (partition_of(key), self.0.get(key).cloned().and_then(entry));
         use_small_sizes(takes_steps);
-        let plan = Plan::of(&mut effects, BTreeMap::new(), |_| stored.as_ref(), true);
+        let plan = Plan::of(&mut effects, BTreeMap::new(), |_| stored.as_ref());
         use_small_sizes(false);
         assert_eq!(plan.is_empty(), !takes_steps);
         for mut tree in plan.new {

@@ -153,9 +153,9 @@ impl Hold {
         self.id.0 | 1 << (u128::BITS - 1)
     }
 
-    /// Renews its locks from now on, if the peer protocol allows that.
+    /// Renews its locks from now on.
     pub(crate) fn keep(&mut self) {
-        if self.renewed.is_none() && self.committer.shared.state().uses_protocol_2() {
+        if self.renewed.is_none() {
             self.renewed
                 .insert(self.committer.keep_locked(self.id, self.heavy.clone()))
                 .send_replace(self.keys.keys().copied().collect());
@@ -237,7 +237,7 @@ impl Hold {
     /// The partitions whose primaries have not confirmed that within `patience`, ascending.
     pub(crate) async fn pass_time(&mut self, time_us: u64, patience: Duration) -> Result<(), Vec<Partition>> {
         let shared = &self.committer.shared;
-        if !shared.state().uses_protocol_5() || planted(Mutation::TimeOfOwnNode) {
+        if planted(Mutation::TimeOfOwnNode) {
             return Ok(());
         }
         let others =
@@ -317,17 +317,15 @@ impl Hold {
     }
 
     /// Returns the request for the locks of keys of one partition.
-    fn message(&self, keys: &[Bytes], waits: bool, bytes_max: u64, can_acquire: bool) -> TwoPhase {
+    fn message(&self, keys: &[Bytes], waits: bool, bytes_max: u64) -> TwoPhase {
         let places = || keys.iter().zip(0..);
         let blind = places().filter(|(key, _)| self.blind.contains(*key)).map(|(_, place)| place);
         let deleted = places().filter(|(key, _)| self.deleted.contains(*key));
         let blind = blind.chain(deleted.map(|(_, place)| place | TwoPhase::DELETED));
-        match (can_acquire, self.hides) {
-            (false, _) => TwoPhase::Lock { keys: keys.to_vec(), waits, bytes_max },
-            (true, false) => {
-                TwoPhase::Acquire { keys: keys.to_vec(), blind: blind.collect(), waits, bytes_max }
-            }
-            (true, true) => TwoPhase::Hide { keys: keys.to_vec(), blind: blind.collect(), waits, bytes_max },
+        let blind = blind.collect();
+        match self.hides {
+            false => TwoPhase::Acquire { keys: keys.to_vec(), blind, waits, bytes_max },
+            true => TwoPhase::Hide { keys: keys.to_vec(), blind, waits, bytes_max },
         }
     }
 
@@ -339,24 +337,20 @@ impl Hold {
             ));
         }
         self.committer.counters.locks.add(keys.len());
-        let can_acquire = self.committer.shared.view.load().state.uses_protocol_3();
         let counted = self.meter.of(Part::Inputs);
         // All answers of a round fit into one message. A partition that needs more is asked again.
         let wanted = BATCH_BYTES_MAX.min(self.committer.shared.pool.size() / GUESSED_PARTS);
-        let room = match self.committer.shared.view.load().state.uses_protocol_6() {
-            true => self.meter.spare(wanted).min(BATCH_BYTES_MAX),
-            false => BATCH_BYTES_MAX,
-        };
+        let room = self.meter.spare(wanted).min(BATCH_BYTES_MAX);
         let count: usize = keys.values().map(|keys| keys.len()).sum();
         let part = |keys: &[Bytes]| room * keys.len() as u64 / count.max(1) as u64;
         let rooms = Vec::from_iter(keys.iter().map(|(partition, keys)| (*partition, part(keys))));
-        let mut answers = self.round(keys, &rooms, (waits, can_acquire)).await;
-        self.ask_for_larger(keys, &mut answers, (waits, can_acquire)).await?;
+        let mut answers = self.round(keys, &rooms, waits).await;
+        self.ask_for_larger(keys, &mut answers, waits).await?;
         let mut locked = Locked::default();
         let mut room = READ_BYTES_MAX;
         for ((&partition, keys), mut answer) in keys.iter().zip(answers) {
             if locked.busy.is_empty() && answer.as_ref().is_err_and(Failure::is_beyond_limit) {
-                let message = self.message(keys, waits, room.min(OUTCOME_BYTES_MAX) as u64, can_acquire);
+                let message = self.message(keys, waits, room.min(OUTCOME_BYTES_MAX) as u64);
                 let ticket = self.committer.start_apart(self.id, partition, message);
                 answer = self.answers([(partition, ticket)]).await.pop().unwrap_or(answer);
             }
@@ -380,11 +374,10 @@ impl Hold {
         &mut self,
         keys: &KeysByPartition,
         rooms: &[(Partition, u64)],
-        (waits, can_acquire): (bool, bool),
+        waits: bool,
     ) -> Vec<Answer> {
         let count = rooms.iter().map(|(partition, _)| keys[partition].len()).sum();
-        let messages =
-            rooms.iter().map(|(it, room)| (*it, self.message(&keys[it], waits, *room, can_acquire)));
+        let messages = rooms.iter().map(|(it, room)| (*it, self.message(&keys[it], waits, *room)));
         let is_too_large = rooms.iter().map(|(_, room)| room).sum::<u64>() > BATCH_BYTES_MAX;
         let tickets = if self.asks_apart && count <= WAVE_KEYS || is_too_large {
             messages
@@ -401,7 +394,7 @@ impl Hold {
         &mut self,
         keys: &KeysByPartition,
         answers: &mut [Answer],
-        how: (bool, bool),
+        waits: bool,
     ) -> Result<(), Failure> {
         let needs = |answer: &Answer| needs_of_lock(answer.as_ref().err()?);
         // A value may grow meanwhile.
@@ -420,7 +413,7 @@ impl Hold {
         if !self.meter.add(Part::Inputs, bytes) {
             return Err(Failure::short_of_memory());
         }
-        let again = self.round(keys, &rooms, how).await;
+        let again = self.round(keys, &rooms, waits).await;
         answers
             .iter_mut()
             .filter(|answer| needs(answer).is_some())

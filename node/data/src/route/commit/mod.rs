@@ -15,7 +15,7 @@ pub(super) mod gate;
 mod guesses;
 pub(super) mod hold;
 pub(super) mod ordered;
-mod parallel;
+pub(super) mod parallel;
 pub(super) mod permits;
 mod placement;
 mod recent;

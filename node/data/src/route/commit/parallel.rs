@@ -3,6 +3,7 @@
 //! Invariants: once all votes have arrived, the entry node never aborts. While a vote is unknown, only the
 //! decider can. The keys stay locked until the transaction's messages are sent.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,12 +29,22 @@ const SLOWEST_BYTES_PER_US: u64 = 4;
 /// Attempts to reach a decider whose answers are lost.
 const DECISION_TRIES: usize = 3;
 
+thread_local! {
+    static IS_SERIAL: Cell<bool> = const { Cell::new(false) };
+}
+
+/// For the simulator: lets the small transactions of this thread commit as large ones do. Has no effect in a
+/// build without debug assertions.
+pub fn commit_serially(is_serial: bool) {
+    IS_SERIAL.set(is_serial);
+}
+
 impl Committer {
     /// Returns whether a transaction commits in parallel. A single partition needs only one write anyway.
     pub(super) fn can_vote(&self, shares: &Shares, terms: &Terms<'_>) -> bool {
         let bytes_max = VOTE_BYTES_MAX.min(self.shared.limits.value_bytes_max / 4);
         (shares.len() > 1 || !terms.messages.is_empty())
-            && self.shared.view.load().state.uses_protocol_3()
+            && !(cfg!(debug_assertions) && IS_SERIAL.get())
             && shares.values().all(|share| share.bytes() <= bytes_max)
     }
 

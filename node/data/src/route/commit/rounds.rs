@@ -138,7 +138,7 @@ impl Committer {
                     if let TwoPhase::Vote { share, .. } = &message { &share.events[..] } else { &[] };
                 let bytes = message.bytes() + events.iter().map(|(key, _)| key.len() as u64 + 2).sum::<u64>();
                 let is_serial = matches!(message, TwoPhase::Prepare { .. } | TwoPhase::PrepareAt { .. });
-                let can_share = view.state.uses_protocol_3() && bytes <= SHARED_BYTES_MAX && !is_serial;
+                let can_share = bytes <= SHARED_BYTES_MAX && !is_serial;
                 let operation = operation(id, partition, message);
                 let primary = view.primaries[usize::from(partition)];
                 let Some(node) = primary.filter(|node| *node != self.shared.node && can_share) else {

@@ -399,8 +399,7 @@ impl Committer {
                 tokio::time::sleep(EARLY_PAUSE).await;
             }
         };
-        self.shared.state().uses_protocol_6()
-            && !DataBug::DoubtOutlastsFailover.is_planted()
+        !DataBug::DoubtOutlastsFailover.is_planted()
             && tokio::time::timeout(COPIES_WAIT, confirming).await.is_ok()
     }
 

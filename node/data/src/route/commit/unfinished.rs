@@ -118,11 +118,7 @@ impl Attempt {
             participants.into_iter().zip(&votes).filter(|(_, it)| **it != Ok(Outcome::Changed(true)));
         let denial = self.denial_among(doubt, others)?;
         // After a denial no earlier primary can have applied the share, so no key has to be written again.
-        // Older builds would let this message drop a decision.
-        let is_dropped = match self.state.uses_protocol_4() {
-            true => self.send(TwoPhase::Finish { committed: false }).await == Ok(Outcome::Changed(true)),
-            false => self.send(TwoPhase::Abort).await == Ok(Outcome::Unmet),
-        };
+        let is_dropped = self.send(TwoPhase::Finish { committed: false }).await == Ok(Outcome::Changed(true));
         // The participants ask, so that each reports its own keys.
         if is_dropped {
             self.report_dropped(denial, voted).await;

@@ -42,10 +42,6 @@ const DELEGATED_BYTES_MAX: u64 = 16 << 10;
 const WAITING_MAX: usize = 128;
 
 impl Committer {
-    fn allows_delegation(&self) -> bool {
-        self.shared.view.load().state.uses_protocol_6()
-    }
-
     /// Returns the gate and its primary, if that node should execute this piece.
     fn delegate_for(&self, work: &Work) -> Option<(Partition, NodeId)> {
         let (gate, _): (Partition, u64) = self.contention.queues.lock().crowd.place()?;
@@ -57,7 +53,6 @@ impl Committer {
             && work.early_reads.is_empty()
             && work.parts.len() <= DELEGATED_PARTS_MAX
             && work.bytes() <= DELEGATED_BYTES_MAX
-            && self.allows_delegation()
             && partitions().any(|partition| self.other_primary(partition) == Some(node))
             && partitions().chain([gate]).all(|partition| self.is_prompt(partition));
         let hashes: Vec<u64> = fits.then(|| work.keys().map(|key| xxh3_64(key)).collect())?;
@@ -148,7 +143,7 @@ impl Driver {
         };
         let parts: Vec<Part> = transaction.steps.into_iter().map(Part::Step).collect();
         let work = Work { is_divisible: true, receipt: Some(Box::new(once)), ..Work::of(parts) };
-        if !committer.allows_delegation() || !committer.welcomes_pieces() {
+        if !committer.welcomes_pieces() {
             return declined;
         }
         match Self::of(committer).execute_locked(work).await {

@@ -44,19 +44,9 @@ impl Driver {
         self.shared().time.show_us()
     }
 
-    /// Returns whether this node can order the commands of a pipeline.
-    pub fn orders_pipelines(&self) -> bool {
-        self.shared().view.load().state.uses_protocol_2()
-    }
-
     /// Returns what the transactions of this node have cost so far.
     pub fn counts(&self) -> TransactionCounts {
         self.committer.counters.read()
-    }
-
-    /// Returns whether strings may be in pages.
-    pub fn has_paged_strings(&self) -> bool {
-        self.shared().view.load().state.uses_protocol_3()
     }
 
     /// Returns whether the node has a lease, and these stored keys have a primary.

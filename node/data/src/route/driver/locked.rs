@@ -135,7 +135,7 @@ impl Attempt<'_> {
         let plan = {
             let workspace = self.workspace.lock();
             let stored = |key: &Bytes| workspace.inputs.keys.get(key)?.as_ref();
-            Plan::of(&mut effects, originals, stored, self.driver.has_paged_strings())
+            Plan::of(&mut effects, originals, stored)
         };
         let remembers = self.workspace.lock().has_calls && !self.driver.heavy.is_set();
         if !plan.is_empty() {

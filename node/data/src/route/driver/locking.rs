@@ -47,7 +47,7 @@ impl Attempt<'_> {
         self.reserve_memory(hold).await?;
         let committer = &Arc::clone(&hold.committer);
         let partitions = self.partitions().len();
-        hold.hides = self.should_hide(hold, partitions);
+        hold.hides = self.should_hide(partitions);
         let permits = committer.contention.permits(partitions);
         if let Some(home) = self.group.members.first().and_then(|member| member.home) {
             let began = Instant::now();
@@ -85,12 +85,10 @@ impl Attempt<'_> {
     }
 
     /// Returns whether its locks should hide their keys. Scripts on many keys mostly write only some.
-    fn should_hide(&self, hold: &Hold, partitions: usize) -> bool {
+    fn should_hide(&self, partitions: usize) -> bool {
         let members = || self.group.members.iter();
-        let can_hide = hold.committer.shared.view.load().state.uses_protocol_4();
         self.group.has_early_reads()
-            || can_hide
-                && partitions >= HIDING_PARTITIONS
+            || partitions >= HIDING_PARTITIONS
                 && members().any(|member| !member.work.is_plain())
                 && members().all(Member::can_hide)
     }
@@ -114,8 +112,7 @@ impl Attempt<'_> {
                 None => self.acquire(hold).await?,
             }
         }
-        let has_grown =
-            admits && self.driver.orders_pipelines() && (self.group.admit(Some(hides)) | self.group.extend());
+        let has_grown = admits && (self.group.admit(Some(hides)) | self.group.extend());
         if has_grown {
             self.note_members(hold, admits)?;
         }
@@ -134,10 +131,7 @@ impl Attempt<'_> {
         let has_stalled = self.group.members.iter().any(|member| member.stalls > 0);
         let mut slow = self.partitions();
         slow.retain(|it| committer.contention.stalled.has(*it) || has_stalled && *it == home);
-        let Some(id) = committer
-            .next_transaction()
-            .filter(|_| !slow.is_empty() && committer.shared.state().uses_protocol_3())
-        else {
+        let Some(id) = committer.next_transaction().filter(|_| !slow.is_empty()) else {
             return Ok(());
         };
         // The answer for an unknown transaction follows a write of the journal.

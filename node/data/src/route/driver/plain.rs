@@ -45,20 +45,16 @@ impl Driver {
             return Ok(Some(Done { receivers, ..Done::default() }));
         }
         let committer = &self.committer;
-        let has_queues = committer.shared.view.load().state.uses_protocol_2();
-        if work.is_plain() && work.early_reads.is_empty() && (!has_queues || !work.spans_partitions()) {
+        if work.is_plain() && work.early_reads.is_empty() && !work.spans_partitions() {
             let step = |part| if let Part::Step(step) = part { Some(step) } else { None };
             let steps = work.parts.into_iter().filter_map(step).collect();
             let transaction = Transaction { watched: work.watched, steps };
-            let outcomes = if has_queues && !is_short(transaction.keys().count()) {
+            let outcomes = if !is_short(transaction.keys().count()) {
                 outcomes_of(self.submit_in_turn(transaction).wait().await?)?
             } else {
                 self.submit(transaction).await?
             };
             return Ok(outcomes.map(|outcomes| Done { outcomes, ..Done::default() }));
-        }
-        if !has_queues {
-            return self.execute_locked(work).await;
         }
         let _waiting = begin_queueing(committer).ok_or_else(full)?;
         if work.follows_runs {

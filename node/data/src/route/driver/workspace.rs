@@ -23,7 +23,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::handle::Driver;
 use super::inputs::{Fetched, Inputs, Mode, of_read, void};
 use crate::route::commit::two_phase::UNNUMBERED;
-use crate::route::forward::versions::check_step;
 
 /// Origin of the tree ids of a draft whose records are not written, because a primary repeats its steps.
 pub(super) const REPLAYED: u128 = u128::MAX;
@@ -106,7 +105,6 @@ impl Workspace {
         let driver = &self.inputs.driver;
         self.draft = new_draft(driver, origin, driver.shared().time.now_ms());
         self.replay = (origin == REPLAYED).then(Vec::new);
-        self.draft.divides_strings = driver.has_paged_strings();
         self.draft.originals = (origin != REPLAYED).then(Default::default);
         self.draft.expected = Some(self.inputs.expected.clone());
         self.draft.prepaid_bytes = self.prepaid_bytes;
@@ -189,8 +187,6 @@ impl Workspace {
         self.check_running()?;
         let keys = step.few_keys();
         self.inputs.begin_step(&keys).map_err(|failure| self.fail(failure))?;
-        // After its guesses: a node without a committed state then waits for their primaries, and repeats it.
-        check_step(self.inputs.driver.shared(), step).map_err(|failure| self.fail(failure))?;
         for key in keys {
             if self.is_in_flushed(key) && !self.has_written(key) {
                 self.remove(key.clone());

@@ -258,9 +258,7 @@ impl Router {
                 );
                 draft.expected = Some(expected.clone());
                 let transaction = as_transaction(operation.clone());
-                if self.shared.state().uses_protocol_3() {
-                    draft.set_budget(SHORT_COST_MAX);
-                }
+                draft.set_budget(SHORT_COST_MAX);
                 draft.set_meter(Meter::new(&self.shared.pool, Share::Peers));
                 drop(draft.conclude(&transaction, |key| Ok::<_, Failure>(read(key))));
             }

@@ -31,9 +31,7 @@ impl Receiver {
 impl Router {
     /// Returns whether the arguments of a transaction alone show that it is long.
     pub(super) fn is_surely_long(&self, transaction: &Transaction) -> bool {
-        transaction.has_calls()
-            && transaction.bytes() > ASKED_BYTES_MAX
-            && self.shared.view.load().state.uses_protocol_3()
+        transaction.has_calls() && transaction.bytes() > ASKED_BYTES_MAX
     }
 
     pub(super) async fn execute_long(self: &Arc<Self>, operation: Operation, arrival: Arrival) -> Answer {

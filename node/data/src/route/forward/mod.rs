@@ -18,4 +18,3 @@ pub(super) mod reads;
 pub(super) mod router;
 pub(super) mod runs;
 pub(super) mod shared_calls;
-pub(super) mod versions;

@@ -116,7 +116,7 @@ impl Receipts {
         let fits = (action.is_of_one_key() || matches!(action, Action::Transaction(_)))
             && action.writes()
             && action.bytes() <= REQUEST_BYTES_MAX;
-        if !fits || incarnation == 0 || !self.shared.view.load().state.uses_protocol_2() {
+        if !fits || incarnation == 0 {
             return None;
         }
         // Its expiry would be a guess, too.

@@ -28,7 +28,6 @@ use super::outbox::{Order, Outbox};
 use super::parked::{Parked, asks_for_locks, is_unlock};
 use super::reads::{self, Reads};
 use super::runs::{Receiver, Runs};
-use super::versions::{fit_to_protocol, needs_protocol_2};
 use crate::cells::execute::{Executed, Readable};
 use crate::cells::metering::has_room_for;
 use crate::cells::{Cells, Reply};
@@ -154,13 +153,7 @@ impl Router {
 
     /// Starts an operation; never blocks.
     pub(crate) fn submit(self: &Arc<Self>, operation: Operation) -> Ticket {
-        let mut operation = self.as_entered(operation);
-        // Also if this node is the primary: the operation may still be sent to another one.
-        if needs_protocol_2(&operation)
-            && let Err(failure) = fit_to_protocol(&self.shared.view.load().state, &mut operation)
-        {
-            return Ticket::Ready(Err(failure));
-        }
+        let operation = self.as_entered(operation);
         self.submit_after_runs(&operation).unwrap_or_else(|| self.submit_now(operation))
     }
 
@@ -319,8 +312,7 @@ impl Router {
     fn copies_to_share(&self, operation: &Operation) -> Option<Copies> {
         let state = &self.shared.view.load().state;
         let entry = state.partition(partition_of(&operation.key))?;
-        let can_share = state.uses_protocol_2() && can_share_call(operation);
-        can_share.then(|| entry.replicas.iter().map(|replica| replica.node).collect())
+        can_share_call(operation).then(|| entry.replicas.iter().map(|replica| replica.node).collect())
     }
 
     /// Starts a task that retries the operation until a primary serves it or the deadline passes.

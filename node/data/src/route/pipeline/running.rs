@@ -376,8 +376,7 @@ impl Running {
     /// Returns the places of those reads among the first `count` commands that need no lock.
     fn unlocked_reads(&self, count: usize) -> Vec<usize> {
         let piece = || self.items.iter().take(count);
-        let can_hide = self.committer().shared.view.load().state.uses_protocol_4();
-        if !can_hide || piece().all(|item| item.kind != Kind::Read) {
+        if piece().all(|item| item.kind != Kind::Read) {
             return Vec::new();
         }
         // A read that names a locked key must see the writes of the piece, and so locks its other keys, too.

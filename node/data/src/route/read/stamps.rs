@@ -113,9 +113,6 @@ impl Reader {
         keys: &[Bytes],
         reading: Reading,
     ) -> Result<Together, Failure> {
-        if !self.shared.view.load().state.uses_protocol_2() {
-            return Ok(Together::NeedsLocks);
-        }
         let all = Vec::from_iter(0..keys.len());
         let mut states = States { changed: all.clone(), ..States::new(keys, reading) };
         for _ in 0..READ_ROUNDS_MAX {

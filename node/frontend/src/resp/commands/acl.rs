@@ -9,7 +9,6 @@ use caskade_base::documents::{Document, DocumentName};
 use super::auth::keys_of;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::{integer, wrong_arity};
-use super::other_nodes;
 use super::pubsub::topics_of;
 use crate::access::{Access, Asked, ChangeError, LogEntry, Refused, Selector, User, catalogue, categories};
 use crate::resp::encoder::Encoder;
@@ -22,15 +21,6 @@ use crate::resp::state::ServerState;
 const GENPASS_BITS: (i64, i64) = (4096, 256);
 /// Entries of ACL LOG without a count.
 const LOG_COUNT: usize = 10;
-/// Commands with handlers that release 8164da6 does not know.
-const NEW_HANDLERS: &[&str] =
-    &["cask.cluster", "cask.databases", "cask.moment", "cask.record", "cask.stage", "monitor", "pfselftest"];
-/// Commands that release 9eda546e does not know, although it has peer protocol 2.
-const NEWEST_COMMANDS: [&str; 4] = ["cask.cluster", "xackdel", "xdelex", "xnack"];
-/// Later commands, each with the first peer protocol whose nodes all know it.
-const LATER_COMMANDS: [(&str, u8); 3] = [("waitaof", 4), ("sentinel|ckquorum", 5), ("sentinel|myid", 5)];
-/// Commands that release 8164da6 knows, and which may be pure commands.
-const OLD_COMMANDS: [&str; 4] = ["dump", "restore", "sort", "sort_ro"];
 const NO_FILE: &str = "ERR This node is not configured to use an ACL file: the nodes of the cluster share \
                        their users, and keep them. You may want to specify users by node with the setting \
                        aclfile.";
@@ -111,54 +101,13 @@ async fn change_shared<T>(
     let edit = |present: Document| async move {
         let draft = access.draft(&present.text).map_err(error)?;
         let done = change(&draft).map_err(error)?;
-        let text = draft.text();
-        let is_added = |command: &&str| has_rule_for(&text, command) && !has_rule_for(&present.text, command);
-        if let Some(command) = of_protocol_2().find(is_added)
-            && server.node.status().protocol == 1
-        {
-            return Err(error(format!(
-                "nodes of peer protocol 1 cannot read a rule that names '{command}'; no user was changed; \
-                 name a category, or finish the upgrade first"
-            )));
-        }
-        let is_early = |first: u8| (1..first.into()).contains(&server.node.status().protocol);
-        if let Some((command, first)) =
-            LATER_COMMANDS.into_iter().find(|(command, first)| is_added(command) && is_early(*first))
-        {
-            return Err(error(format!(
-                "nodes before peer protocol {first} cannot read a rule that names '{command}'; no user was \
-                 changed; name a category, or finish the upgrade first"
-            )));
-        }
-        let newest = NEWEST_COMMANDS.into_iter().find(is_added);
-        if let Some(command) = newest
-            && !other_nodes::are_all_upgraded(server).await
-        {
-            return Err(error(format!(
-                "a node is down or runs a release that cannot read a rule that names '{command}'; no user \
-                 was changed; name a category, or retry when all nodes are upgraded and up"
-            )));
-        }
-        Ok((Bytes::from(text), done))
+        Ok((Bytes::from(draft.text()), done))
     };
     let done = server.change_document(DocumentName::Users, edit).await?;
     // The next command of this client finds the change, too.
     let written = server.node.document(DocumentName::Users);
     access.adopt(written.since, &written.text).map_err(error)?;
     Ok(done)
-}
-
-/// Returns the commands that release 8164da6 does not know. Its nodes cannot read a rule that names one.
-fn of_protocol_2() -> impl Iterator<Item = &'static str> {
-    let pure = caskade_commands::all().map(|command| command.spec.command());
-    pure.filter(|name| !OLD_COMMANDS.contains(name)).chain(NEW_HANDLERS.iter().copied())
-}
-
-/// Returns whether the text of users has a rule that allows or denies this command by name.
-fn has_rule_for(users: &[u8], command: &str) -> bool {
-    let words = users.split(|byte| byte.is_ascii_whitespace() || b"()".contains(byte));
-    let names = words.filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
-    names.filter_map(|name| name.strip_prefix(command.as_bytes())).any(|rest| matches!(rest, [] | [b'|', ..]))
 }
 
 pub(super) fn getuser(context: &mut Context<'_>, args: Args<'_>) -> Handled {

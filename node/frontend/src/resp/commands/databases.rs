@@ -30,8 +30,6 @@ use crate::resp::reply::{Refusal, Shape};
 use crate::resp::state::ServerState;
 use crate::resp::watched::Watches;
 
-const REFUSED: &str = "ERR the last SELECT of this connection was refused, so its commands on keys are too; \
-                       nothing was done; repeat the SELECT, or send SELECT 0";
 const SAME: &str = "ERR source and destination objects are the same";
 /// A version that no record has: a key that is watched with it has changed.
 const CHANGED: u64 = u64::MAX;
@@ -104,11 +102,11 @@ pub(super) fn to_scan(context: &Context<'_>) -> Result<(Namespace, Mark), Refusa
     let numbering = context.server.directory.present();
     check(&context.client.database, &numbering)?;
     let number = context.client.database.number();
-    Ok((numbering.namespace(number), Mark::of(&context.server.plane, &numbering, number)))
+    Ok((numbering.namespace(number), Mark::of(&numbering, number)))
 }
 
 fn check(selected: &Selected, numbering: &Numbering) -> Result<(), Refusal> {
-    if selected.is_refused() { Err(REFUSED.into()) } else { Ok(selected.check_in(numbering)?) }
+    Ok(selected.check_in(numbering)?)
 }
 
 /// Returns the stored keys that a command uses, in other databases too, and follows a SELECT. Leaves out
@@ -215,16 +213,8 @@ fn number(server: &ServerState, text: &[u8]) -> Result<u16, Refusal> {
         .ok_or_else(|| Refused::NO_DATABASE.0.into())
 }
 
-/// Checks that the cluster has other databases than 0.
-fn check_offered(server: &ServerState) -> Result<(), Refusal> {
-    server.plane.numberings().check_offered().map_err(|why| format!("ERR {why}").into())
-}
-
 /// Returns the stored key of the same name as `key` in another database.
 fn in_database(context: &Context<'_>, number: u16, key: &[u8]) -> Result<Bytes, Refusal> {
-    if number != 0 {
-        check_offered(context.server).map_err(|refusal| context.abort(refusal))?;
-    }
     let numbering = context.client.database.numbering();
     moves::check_access(&numbering.databases, number, None).map_err(|bar| context.abort(bar))?;
     numbering.namespace(number).stored_key(name_of(key)).map_err(|error| context.abort(error))
@@ -246,9 +236,6 @@ fn select_in(server: &ServerState, selected: &mut Selected, text: &[u8]) -> Resu
             return Ok(());
         }
     };
-    if number != 0 {
-        check_offered(server).inspect_err(|_| selected.refuse())?;
-    }
     selected.select(number);
     Ok(())
 }
@@ -395,7 +382,7 @@ fn check_alone(context: &Context<'_>) -> Result<(), Refusal> {
             "ERR this command waits for all transactions and scripts, so it cannot be a part of one",
         ));
     }
-    check_offered(context.server)
+    Ok(())
 }
 
 fn renumber(context: &Context<'_>, wanted: Change) -> Handled {

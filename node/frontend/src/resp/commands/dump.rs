@@ -21,9 +21,6 @@ fn words(args: Args<'_>) -> Vec<Bytes> {
 }
 
 pub(super) fn dump(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    if !context.server.plane.state().uses_protocol_2() {
-        return Ok(Reply::One(context.submit(args.bytes(1), Action::Read), Shape::Dump));
-    }
     Ok(match context.call(DUMP.call(words(args))) {
         Reply::One(ticket, _) => Reply::One(ticket, Shape::Dump),
         other => other,

@@ -20,8 +20,6 @@ use crate::resp::written::Written;
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// Longest time of SAVE and BGSAVE, and of WAITAOF within a transaction. It outlasts a failover.
 const SAVE_TIME_MAX: Duration = Duration::from_secs(10);
-const NOT_UPGRADED: &str = "ERR a node runs a release that cannot confirm a sync; acknowledged writes are as \
-                            durable as the setting sync makes them; finish the upgrade";
 const NOT_SAVED: &str = "ERR a partition has no primary, or a node has not confirmed its sync; with sync = \
                          interval or never, a power failure may lose acknowledged writes; run `caskctl \
                          doctor`, and retry";
@@ -38,7 +36,7 @@ async fn sync_until(
     let deadline = tokio::time::Instant::now() + time;
     let (mut found, partitions) = (Durability::default(), written.partitions());
     while let Ok(round) = tokio::time::timeout_at(deadline, front_ends.make_durable_in(&partitions)).await {
-        found = round.ok_or(NOT_UPGRADED)?;
+        found = round;
         let next = tokio::time::Instant::now() + ROUND_PAUSE;
         if is_enough(found) {
             break;

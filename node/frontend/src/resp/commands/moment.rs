@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use caskade_data::{Moment, MomentPage};
 use caskade_engine::Record;
-use caskade_kv::refusals::Refused;
 
 use super::changes::{partition, to_unix_time, write_record};
 use super::context::{Context, Handled, later};
@@ -22,15 +21,10 @@ use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 
 const USAGE: &str = "ERR CASK.MOMENT takes TAKE, READ id partition version, or END id";
-const NOT_OFFERED: &str = "until all nodes use version 2 of the peer \
-                           protocol; nothing was done; finish the upgrade";
 
 /// `CASK.MOMENT TAKE | READ id partition version | END id`
 pub(super) fn moment(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let moments = Arc::clone(context.server.plane.moments());
-    if !moments.are_offered() {
-        return Err(Refused::NO_MOMENTS.with(NOT_OFFERED).into());
-    }
     let (what, mut room) = (args.get(1).to_ascii_lowercase(), context.room());
     let correction = context.server.plane.correction();
     match (&what[..], args.len()) {

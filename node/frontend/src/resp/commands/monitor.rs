@@ -170,10 +170,6 @@ fn notice(text: &str) -> (u64, Bytes) {
 
 fn why(absence: Absence) -> &'static str {
     match absence {
-        Absence::OldProtocol => {
-            "the cluster uses peer protocol 1, with which MONITOR shows only the node that it was sent to; \
-             see caskctl upgrade check"
-        }
         Absence::Down => "it is down",
         Absence::Silent => "it does not answer",
     }

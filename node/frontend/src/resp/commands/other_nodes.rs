@@ -108,10 +108,6 @@ fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
             return vec![number(channels.receivers(kind == "spublish", channel))];
         }
         // The question of releases up to 0.4.0.
-        (b"clients", []) => {
-            let named = server.clients.all().into_iter().filter(|client| !client.shown().name.is_empty());
-            return named.map(|client| client.line().into()).collect();
-        }
         (b"client", [_, subcommand, ..]) => return answer_client(server, subcommand, arguments),
         (b"sentinel-port", []) => {
             return Vec::from_iter(server.sentinel_port.get().map(|it| number((*it).into())));
@@ -192,13 +188,6 @@ async fn ask(server: &ServerState, words: Vec<Bytes>, of_all: bool) -> Vec<Vec<B
     [own].into_iter().chain(others).collect()
 }
 
-/// Returns whether every member is known to be newer than release 9eda546e, which has no answer about users.
-pub(super) async fn are_all_upgraded(server: &ServerState) -> bool {
-    let answers = ask_others(server, vec!["users".into()]).await;
-    let upgraded = 1 + answers.iter().filter(|answer| !answer.is_empty()).count();
-    upgraded >= server.node.cluster_slots(None).nodes.len()
-}
-
 /// Returns the script with this digest, which this node keeps from then on.
 pub(super) async fn find_script(server: &ServerState, sha: Bytes) -> Option<Script> {
     if let Some(script) = server.scripts.find(&sha) {
@@ -246,21 +235,14 @@ fn question_of_client(words: Vec<Bytes>) -> Vec<Bytes> {
     ["client".into()].into_iter().chain(words).collect()
 }
 
-/// Returns the lines of the other nodes for a CLIENT LIST. An older node lists only its clients with a name,
-/// by which job queues find their workers. Their id is 0, because it counts its ids from 1.
+/// Returns the lines of the other nodes for a CLIENT LIST.
 pub(super) async fn clients(server: &ServerState, words: Vec<Bytes>) -> Vec<String> {
-    let front_ends = server.plane.front_ends();
-    let (lists_all, mut lines) = (words.len() == 2, Vec::new());
-    for (node, answer) in front_ends.ask_each(question_of_client(words)).await {
-        if lists_all && answer.as_ref().is_some_and(Vec::is_empty) {
-            let named = front_ends.ask_node(node, vec!["clients".into()]).await.into_iter().flatten();
-            let without_id =
-                |line: Bytes| Some(format!("id=0 {}", str::from_utf8(&line).ok()?.split_once(' ')?.1));
-            lines.extend(named.filter_map(without_id));
-        }
-        lines.extend(answer.iter().flatten().skip(1).map(|line| String::from_utf8_lossy(line).into_owned()));
-    }
-    lines
+    let answers = ask_others(server, question_of_client(words)).await;
+    answers
+        .iter()
+        .flat_map(|lines| lines.iter().skip(1))
+        .map(|line| String::from_utf8_lossy(line).into_owned())
+        .collect()
 }
 
 /// Runs CLIENT KILL or CLIENT UNBLOCK on the other nodes, and returns the number of the clients that it has

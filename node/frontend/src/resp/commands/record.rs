@@ -10,14 +10,8 @@ use crate::resp::reply::Shape;
 
 /// `CASK.RECORD key`
 pub(super) fn record(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    // Moments need protocol 2, as collections and this action do.
-    let has_types = context.server.plane.moments().are_offered();
-    let action = if context.server.driver.has_paged_strings() {
-        Action::ReadWhole
-    } else if has_types {
-        Action::ReadRecord
-    } else {
-        Action::Read
-    };
-    Ok(Reply::One(context.submit(args.bytes(1), action), Shape::Record(context.server.plane.correction())))
+    Ok(Reply::One(
+        context.submit(args.bytes(1), Action::ReadWhole),
+        Shape::Record(context.server.plane.correction()),
+    ))
 }

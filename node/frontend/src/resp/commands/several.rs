@@ -36,11 +36,11 @@ type Answers = BoxFuture<'static, Result<Vec<Answer>, Refusal>>;
 /// # Errors
 /// The reply would be too long.
 pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: Gather) -> Handled {
-    let (plane, readonly) = (&context.server.plane, context.client.readonly);
+    let readonly = context.client.readonly;
     let writes = operations.first().is_some_and(|operation| operation.action.writes());
     let is_atomic =
         context.server.atomic_keys && (2..=KEYS_MAX).contains(&operations.len()) && (writes || !readonly);
-    let is_atomic = is_atomic && context.within.is_none() && plane.state().uses_protocol_2();
+    let is_atomic = is_atomic && context.within.is_none();
     let (mut room, bytes_max) = (context.room(), context.server.front_end.limits.message_bytes_max());
     if is_atomic && context.client.follows_writes {
         return Ok(Reply::Many(follow_writes(context, &operations), gather));

@@ -30,11 +30,6 @@ use crate::resp::state::ServerState;
 pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let words = (1..args.len()).map(|index| args.bytes(index)).collect();
     let request = Request::read(words, rights(context, args))?;
-    let lacks_calls = context.server.plane.numberings().check_offered().is_err();
-    if lacks_calls && request.destination().is_none() {
-        // Older nodes answer this form, since none of their keys holds a collection.
-        return Ok(Reply::One(context.submit(args.bytes(1), Action::Inspect), Shape::NoList));
-    }
     let is_of_script = matches!(context.within, Some(Within::Script(_)));
     if !request.names_keys() {
         return Ok(context.call(sort::whole(&request, is_of_script, Named::default())));

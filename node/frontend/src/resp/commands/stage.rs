@@ -49,15 +49,10 @@ pub(super) fn are_of_head(flags: u64) -> bool {
 /// Checks a head, and returns whether it has pages.
 fn has_pages(context: &Context<'_>, head: &NewEntry) -> Result<bool, Refusal> {
     let has_pages = check_foreign(head).filter(|_| are_of_head(head.user_flags)).ok_or(NO_HEAD)?;
-    if paged::is_paged(head.user_flags) {
-        if !context.server.driver.has_paged_strings() {
-            return Err(
-                "ERR a string in pages needs peer protocol 3; nothing was written; upgrade all nodes".into(),
-            );
-        }
-        if paged::len(&head.value) > context.server.front_end.limits.value_bytes_max as u64 {
-            return Err("ERR the string is longer than max_value_bytes; nothing was written".into());
-        }
+    if paged::is_paged(head.user_flags)
+        && paged::len(&head.value) > context.server.front_end.limits.value_bytes_max as u64
+    {
+        return Err("ERR the string is longer than max_value_bytes; nothing was written".into());
     }
     Ok(has_pages)
 }

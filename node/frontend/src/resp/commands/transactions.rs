@@ -333,12 +333,7 @@ impl Execution {
                 if is_executed == Ok(true) {
                     return Ok(Reply::Later(complete(context, begun)));
                 }
-                // A client that ignores this error, too, must not continue in the wrong database.
-                let was_select_refused = context.client.database.is_refused();
                 before.take_on(context);
-                if was_select_refused {
-                    context.client.database.refuse();
-                }
                 is_executed?;
                 context.to.null_array();
                 Ok(Reply::Written)

@@ -54,14 +54,12 @@ fn new_keys(watches: &Watches, args: Args<'_>, bytes_max: usize) -> Result<Vec<B
 }
 
 async fn add(plane: &Plane, watched: &Watched, keys: &[Bytes]) -> Result<(), Refusal> {
-    let action =
-        if plane.state().uses_protocol_2() { Action::Stamp { with_value: false } } else { Action::Inspect };
+    let action = Action::Stamp { with_value: false };
     let read = |key: &Bytes| plane.submit(Operation { key: key.clone(), action: action.clone() });
     for keys in keys.chunks(IN_FLIGHT_MAX) {
         let tickets: Vec<_> = keys.iter().map(read).collect();
         for (key, ticket) in keys.iter().zip(tickets) {
             let (version, absence) = match ticket.wait().await? {
-                Outcome::Meta(meta) => (meta.map_or(0, |meta| meta.version), None),
                 Outcome::Stamped(stamped) => match &stamped.entry {
                     Some(entry) => (entry.version, None),
                     None => (0, Some(*stamped)),

@@ -80,9 +80,7 @@ pub(super) async fn node_publishes_before_it_knows_a_new_member(
     cluster.hold_states(publisher, true);
     let node = cluster.join();
     let plane = cluster.plane(node)?;
-    cluster
-        .until("the new node has a lease", || plane.has_lease() && plane.state().uses_protocol_2())
-        .await?;
+    cluster.until("the new node has a lease", || plane.has_lease() && plane.state().epoch > 0).await?;
     let mut subscriber = cluster.send(node, "SUBSCRIBE news")?;
     let confirmation = subscriber.read().await;
     demand(matches!(confirmation, Some(Reply::List(_))), || format!("SUBSCRIBE gets {confirmation:?}"))?;

@@ -23,9 +23,8 @@ fn vote(node: &mut Node, id: u128, bytes: usize) -> Operation {
     of(id, TwoPhase::Vote { decider: 9, participants: Vec::new(), share, time_ms: None })
 }
 
-fn node_with_votes(count: u128, uses_protocol_4: bool) -> Node {
+fn node_with_votes(count: u128) -> Node {
     let mut node = Node::with_list(1);
-    node.store.uses_protocol_4 = uses_protocol_4;
     node.now.value_bytes_max = 5_000;
     for id in 0..count {
         let vote = vote(&mut node, id, VALUE_BYTES);
@@ -40,7 +39,7 @@ fn slots(node: &Node) -> Vec<Record> {
 
 #[test]
 fn vote_writes_no_other_share_and_a_small_one_is_one_record() {
-    let mut node = node_with_votes(48, true);
+    let mut node = node_with_votes(48);
     for (id, bytes, count) in [(48, VALUE_BYTES, 2), (49, 64, 1)] {
         let vote = vote(&mut node, id, bytes);
         node.begin(&vote);
@@ -53,7 +52,7 @@ fn vote_writes_no_other_share_and_a_small_one_is_one_record() {
 
 #[test]
 fn successor_applies_or_drops_the_shares_of_slots_and_leaves_no_slot() {
-    let mut node = node_with_votes(2, true);
+    let mut node = node_with_votes(2);
     node.fail_over();
     node.run(&of(0, TwoPhase::Apply)).unwrap();
     node.run(&of(1, TwoPhase::Finish { committed: false })).unwrap();
@@ -63,7 +62,7 @@ fn successor_applies_or_drops_the_shares_of_slots_and_leaves_no_slot() {
 
 #[test]
 fn damaged_slot_blocks_its_partition_and_a_foreign_one_is_no_vote() {
-    let mut node = node_with_votes(2, true);
+    let mut node = node_with_votes(2);
     let [first, second] = <[Record; 2]>::try_from(slots(&node)).unwrap();
     node.fail_over();
     node.store.damaged = Some(second.key.clone());
@@ -79,26 +78,16 @@ fn damaged_slot_blocks_its_partition_and_a_foreign_one_is_no_vote() {
 
 #[test]
 fn journal_with_its_slots_inline_has_all_shares() {
-    let node = node_with_votes(2, true);
+    let node = node_with_votes(2);
     let journal = node.store.records[&journal_key(partition_of(&A))].clone();
     assert_eq!(keys_of_shares(&with_slots_inline(journal, &slots(&node)), |_| true), [key(0), key(1)]);
 }
 
 #[test]
 fn unchanged_entries_return_to_their_slots() {
-    let node = node_with_votes(2, true);
+    let node = node_with_votes(2);
     let stored = &node.store.records[&journal_key(partition_of(&A))];
     let mut journal = with_slots_inline(stored.clone(), &slots(&node));
     assert_eq!(fit_journal(&mut journal, &slots(&node), 5_000), []);
     assert_eq!(journal, *stored);
-}
-
-#[test]
-fn vote_waits_for_room_in_the_journal_of_an_older_protocol() {
-    let mut node = node_with_votes(2, false);
-    let vote = vote(&mut node, 2, VALUE_BYTES);
-    assert!(matches!(node.begin(&vote), Executed::Locked(())));
-    node.run(&of(0, TwoPhase::Apply)).unwrap();
-    assert_eq!(node.run(&vote), Ok(Outcome::Integer(0)));
-    assert_eq!(slots(&node), []);
 }
