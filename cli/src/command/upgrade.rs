@@ -118,7 +118,12 @@ fn obstacles(status: &Status, nodes: &Nodes, ring: &RingView) -> Vec<Finding> {
              to {PROTOCOL_MAX}",
             status.protocol
         );
-        found.push(finding("protocol", Severity::Error, cause, "upgrade to a version between these first"));
+        found.push(finding(
+            "protocol",
+            Severity::Error,
+            cause,
+            "stop all nodes for this upgrade, or first upgrade to the release before",
+        ));
     }
     match health.condition {
         Condition::Whole => {}
