@@ -36,9 +36,7 @@ pub enum PairTakeover {
 pub enum Redirect {
     /// The node forwards the command to the primary and returns its reply: `proxy` and `standalone`.
     Proxy,
-    /// Redis Cluster's MOVED, with the address of the primary.
-    Moved,
-    /// As `Moved`, and the node shows only the keys that it is primary of.
+    /// Redis Cluster's MOVED, with the address of the primary. The node shows only the keys that it is primary of.
     Cluster,
 }
 
@@ -471,7 +469,7 @@ impl Describe for Elsewhere {
     }
 
     fn allowed(&self) -> String {
-        "standalone, proxy, moved or cluster".into()
+        "standalone, proxy or cluster".into()
     }
 }
 
@@ -479,7 +477,6 @@ impl Kind<Redirect> for Elsewhere {
     fn read(&self, text: &str) -> Option<Redirect> {
         match word(text).as_str() {
             "proxy" | STANDALONE => Some(Redirect::Proxy),
-            "moved" => Some(Redirect::Moved),
             "cluster" => Some(Redirect::Cluster),
             _ => None,
         }
@@ -488,7 +485,6 @@ impl Kind<Redirect> for Elsewhere {
     fn show(&self, value: &Redirect) -> Option<Value> {
         let name = match value {
             Redirect::Proxy => "proxy",
-            Redirect::Moved => "moved",
             Redirect::Cluster => "cluster",
         };
         Some(Value::String(name.into()))

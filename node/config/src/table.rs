@@ -413,7 +413,7 @@ settings! {
     listen_backlog: u32, Int(0..=2_147_483_647, "connections"), 0;
     /// Kind of server that Redis clients see. standalone: a single Redis server; the node forwards each
     /// command to the primary of its keys. proxy: the node forwards too, but INFO, HELLO and CLUSTER describe
-    /// a cluster. moved: the node replies MOVED and CROSSSLOT, as Redis Cluster does. cluster: as moved, and
+    /// a cluster. cluster: the node replies MOVED and CROSSSLOT, as Redis Cluster does, and
     /// SCAN, KEYS, DBSIZE and keyspace events cover only the keys of which this node is the primary.
     redirect: Redirect, Elsewhere, Redirect::Proxy;
     /// Number of databases that clients can select. Lowering it hides the keys of the higher databases, but

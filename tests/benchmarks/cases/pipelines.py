@@ -21,8 +21,8 @@ def scattered(run: Run, *, rounds: int = 3, keys: int = KEYS) -> None:
 
 @case("redis-benchmark", "redis-server")
 def moved(run: Run, *, rounds: int = 3, keys: int = KEYS) -> None:
-    """Three nodes with `redirect = moved` and a cluster client, against Redis Cluster."""
-    flags = "--redirect moved"
+    """Three nodes with `redirect = cluster` and a cluster client, against Redis Cluster."""
+    flags = "--redirect cluster"
     sides = run.peer(nodes=3, flags=flags), run.caskade(3, flags).servers(routed=True)
     run.comparison("Redis Cluster")
     sets_and_gets(run, sides, rounds, keys, {16: (400_000, 2_000_000)})

@@ -278,7 +278,7 @@ pub struct Apart {
 pub const APART: &[Apart] = &[
     Apart {
         commands: &["WATCH"],
-        why: "drawn only as a part of transactions, with a key of their slot: with `redirect = moved`, a \
+        why: "drawn only as a part of transactions, with a key of their slot: with `redirect = cluster`, a \
               node rejects others",
         tests: "`conformance` (in transactions), `redis_clients`",
     },

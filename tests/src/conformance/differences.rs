@@ -344,7 +344,7 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["EXEC"],
-        what: "with `redirect = moved`, it replies `CROSSSLOT` even if a watched key has changed",
+        what: "with `redirect = cluster`, it replies `CROSSSLOT` even if a watched key has changed",
         why: "the node looks at watched keys when it executes the transaction",
         fits: |exchange| {
             let discarded = exchange.theirs.is_null() || exchange.theirs.is_error("EXECABORT");

@@ -22,8 +22,8 @@ unsupported command is rejected as unknown. For administrative commands such as 
 the command to use instead.
 
 A command without keys has a *scope*, which matters behind a load balancer. It shows or changes the state of
-its own `connection`, of the `node` that receives it, or of the whole `cluster`. With `redirect = moved` or
-`cluster`, [fewer commands](clients.md#cluster-clients) concern the whole cluster.
+its own `connection`, of the `node` that receives it, or of the whole `cluster`. With
+`redirect = cluster`, [fewer commands](clients.md#cluster-clients) concern the whole cluster.
 
 `CASKADE_BLESS=1 cargo test --workspace --test clusters the_page_of_commands` rewrites this page.
 ";

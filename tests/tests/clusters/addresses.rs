@@ -268,7 +268,7 @@ fn nodes_that_listen_on_all_addresses_return_reachable_ones() {
         cluster.nodes_mut().iter_mut().for_each(Node::listen_on_all);
         Ok(())
     };
-    with_prepared_network(Builder::new(3).arg("--redirect", "moved"), LIMIT, open, async |cluster| {
+    with_prepared_network(Builder::new(3).arg("--redirect", "cluster"), LIMIT, open, async |cluster| {
         let known: Vec<String> = cluster.nodes().iter().map(|node| node.host().to_string()).collect();
         for node in cluster.nodes() {
             let mut wanted = known.clone();
@@ -300,7 +300,7 @@ fn clients_get_the_address_that_they_use_themselves() {
         cluster.nodes_mut().iter_mut().for_each(Node::listen_on_all);
         Ok(())
     };
-    with_prepared(Builder::new(2).arg("--redirect", "moved"), LIMIT, open, async |cluster| {
+    with_prepared(Builder::new(2).arg("--redirect", "cluster"), LIMIT, open, async |cluster| {
         for host in ["127.0.0.1", "127.0.0.7"] {
             for node in cluster.nodes() {
                 let hosts = hosts_in_answers(&format!("{host}:{}", node.port())).await?;
@@ -320,7 +320,7 @@ fn ipv6_addresses_are_written_as_redis_writes_them() {
         cluster.node_mut(0)?.set_bootstrap(None);
         Ok(())
     };
-    with_prepared(Builder::new(3).arg("--redirect", "moved"), LIMIT, six, async |cluster| {
+    with_prepared(Builder::new(3).arg("--redirect", "cluster"), LIMIT, six, async |cluster| {
         let bare: Vec<String> = cluster.nodes().iter().map(|node| format!("::1:{}", node.port())).collect();
         for node in cluster.nodes() {
             let to = redirections(&mut Wire::connect(&node.addr())?)?;
@@ -362,7 +362,7 @@ async fn forward(to: String) -> Result<u16> {
 
 #[test]
 fn nodes_behind_a_port_mapping_are_reached_at_their_advertised_addresses() {
-    with_cluster(Builder::new(3).arg("--redirect", "moved"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3).arg("--redirect", "cluster"), LIMIT, async |cluster| {
         bootstrap_through_all(cluster);
         let mut mapped = Vec::new();
         for index in 0..3 {
@@ -479,7 +479,7 @@ pub(crate) async fn caskctl(addr: &str, args: &[&str]) -> Result<Finished> {
 
 #[test]
 fn caskctl_follows_redirections_and_splits_keys_over_nodes() {
-    with_cluster(Builder::new(3).arg("--redirect", "moved"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3).arg("--redirect", "cluster"), LIMIT, async |cluster| {
         for node in cluster.nodes() {
             let addr = node.addr();
             let done = async |args: &[&str]| {
@@ -522,7 +522,7 @@ fn caskctl_follows_redirections_and_splits_keys_over_nodes() {
 
 #[test]
 fn caskctl_continues_with_the_next_primary_when_a_node_dies() {
-    with_cluster(Builder::new(3).arg("--redirect", "moved"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3).arg("--redirect", "cluster"), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
         caskctl(&addr, &["set", "before", "7"]).await?.success()?;
         cluster.node_mut(1)?.kill9()?;

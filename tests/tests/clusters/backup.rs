@@ -119,7 +119,7 @@ fn backups_under_writes_hold_each_moment_and_are_restored_into_clusters_of_other
         Ok(())
     });
     // A node with the rules of Redis Cluster takes the commands of a restore, too.
-    with_cluster(Builder::new(1).arg("--redirect", "moved"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(1).arg("--redirect", "cluster"), LIMIT, async |cluster| {
         check(&mut restored(cluster, directory, "1").await?, |_| Some(1)).await
     });
     with_cluster(Builder::new(4), LIMIT, async |cluster| {

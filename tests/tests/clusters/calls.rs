@@ -112,7 +112,7 @@ fn one_wins_all_keys(addrs: &[String], round: usize) -> Result<()> {
 
 #[test]
 fn a_pure_command_has_permissions_events_invalidations_and_slots() {
-    with_cluster(Builder::new(1).arg("--redirect", "moved"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(1).arg("--redirect", "cluster"), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
         let (mut wire, mut listener, mut cache) =
             (Wire::connect(&addr)?, Wire::connect(&addr)?, Wire::connect(&addr)?);

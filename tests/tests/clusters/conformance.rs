@@ -38,7 +38,7 @@ const SHRINK_TRIES: usize = 200;
 #[test]
 fn random_commands_are_answered_as_by_a_cluster_of_redis() {
     let commands = number("CASKADE_CONFORMANCE_COMMANDS", COMMANDS);
-    with_cluster(builder().arg("--redirect", "moved"), limit_for(commands), async |cluster| {
+    with_cluster(builder().arg("--redirect", "cluster"), limit_for(commands), async |cluster| {
         compare_many(cluster, Reference::start, commands, OF_DATABASES).await
     });
 }

@@ -35,7 +35,7 @@ fn builder(nodes: usize) -> Builder {
 }
 
 /// Values of `--redirect`: a node that is not primary forwards the request, or redirects the client.
-const REDIRECTS: [&str; 2] = ["proxy", "moved"];
+const REDIRECTS: [&str; 2] = ["proxy", "cluster"];
 
 #[test]
 fn redis_py_works_with_one_node_and_with_three() {
@@ -107,7 +107,7 @@ fn cluster_clients_see_each_key_and_event_once_and_caskctl_sees_all() {
 /// Programs of release 8164da6 ask one node for all keys.
 #[test]
 fn node_that_only_redirects_shows_all_keys() {
-    with_cluster(builder(3).arg("--redirect", "moved"), LIMIT, async |cluster| {
+    with_cluster(builder(3).arg("--redirect", "cluster"), LIMIT, async |cluster| {
         let addr = cluster.node(0)?.addr();
         let pairs = Vec::from_iter((0..60).map(|number| number.to_string()));
         let words = Vec::from_iter(["mset"].into_iter().chain(pairs.iter().map(String::as_str)));

@@ -71,7 +71,7 @@ fn sharded_channels_of_several_slots_share_a_subscription() {
     let steps =
         ["0 ? SSUBSCRIBE foo bar", "0 <", "1 ? SPUBLISH bar m", "0 <", "0 ? SUNSUBSCRIBE foo bar", "0 <"];
     is_as_with(Reference::start_newer, &steps);
-    with_cluster(Builder::new(1).arg("--redirect", "moved"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(1).arg("--redirect", "cluster"), LIMIT, async |cluster| {
         talk(&mut Wire::connect(&cluster.node(0)?.addr())?, &[("SSUBSCRIBE foo bar", "CROSSSLOT*")])
     });
 }
