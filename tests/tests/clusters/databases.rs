@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
-use caskade_tests::{Builder, Cluster, binary, eventually, run, with_cluster};
+use caskade_tests::{Builder, Cluster, binary, run, with_cluster};
 
 const LIMIT: Duration = Duration::from_secs(240);
 

@@ -85,7 +85,7 @@ fn help_fits_a_terminal_and_a_port_alone_is_an_address() {
         }
         let short = printed("caskd", "-h").await?;
         ensure!(
-            short.lines().count() < 70 && short.contains("Examples") && short.contains("standalone"),
+            short.lines().count() < 70 && short.contains("Examples") && short.contains("proxy"),
             "{short}"
         );
         ensure!(printed("caskd", "config --bootstrap 7911").await?.contains("[\"127.0.0.1:7911\"]"));

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use caskade_tests::conformance::reference::Reference;
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::{Wire, encoded};
-use caskade_tests::{Builder, eventually, with_cluster};
+use caskade_tests::{Builder, with_cluster};
 use tokio::task::block_in_place;
 
 use crate::redis_clients::LIMIT;

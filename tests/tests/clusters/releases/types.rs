@@ -2,13 +2,10 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
-use caskade_tests::{Builder, Cluster, binary, run_for, with_cluster, with_prepared};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
+use anyhow::ensure;
+use caskade_tests::{Builder, Cluster, binary, with_prepared};
 
-use super::{LAST, SECOND, STEP_MAX, UPGRADE_LIMIT, caskctl, program_of, use_release};
-use crate::backup_types::state::{State, ask, change, ensure_state};
+use super::{LAST, UPGRADE_LIMIT, caskctl, use_release};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()

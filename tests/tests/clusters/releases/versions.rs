@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use caskade_tests::{Cluster, binary, run, tools, with_own_nodes};
 use serde_json::Value;
 
-use super::{FIFTH, FOURTH, LIMIT, SECOND, SEVENTH, SIXTH, THIRD};
+use super::{FIFTH, FOURTH, LIMIT, SEVENTH, SIXTH};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
