@@ -106,7 +106,8 @@ impl<'a, I: Iterator<Item = (Partition, u64)> + Clone> ReadAhead<'a, I> {
         Self { core, caching: None, upcoming: None, places, examined: 0, loaded, needs_values: true }
     }
 
-    /// Leaves the values of cold records empty if their [names](crate::read_ahead::names) are cheaper to read.
+    /// Leaves the values of cold records empty if their [names](crate::read_ahead::names) are cheaper to
+    /// read.
     pub(crate) fn of_names(self, upcoming: Upcoming<'a>) -> Self {
         Self { upcoming: Some(upcoming), needs_values: false, ..self }
     }

@@ -1,8 +1,8 @@
 //! The interface for a program that embeds the store: versions are drawn from a counter, and an expired key
 //! is absent.
 //!
-//! Each key has one of the locks of [`crate::core::stripes`]. A plain put holds its lock shared, from before it
-//! draws its version until its record is published. So puts of one key can share a sync, and the higher
+//! Each key has one of the locks of [`crate::core::stripes`]. A plain put holds its lock shared, from before
+//! it draws its version until its record is published. So puts of one key can share a sync, and the higher
 //! version wins. Operations that read before they write, or must follow all earlier writes (conditional
 //! writes, deletes, batches), hold their locks exclusively. Invariants: between judging a condition and
 //! publishing its write, no other embedded write of the key runs; **a tombstone's version is drawn while no

@@ -1,4 +1,5 @@
-//! Copies the replaced records that the [kept states](crate::history::kept_states) need, before a merge removes them.
+//! Copies the replaced records that the [kept states](crate::history::kept_states) need, before a merge
+//! removes them.
 //!
 //! The copies get files of their own, which are dead as soon as the owner has confirmed their successors.
 //! Invariants: a record is judged as late as possible, so a run under steady writes copies hardly any. No

@@ -36,7 +36,8 @@ pub enum PairTakeover {
 pub enum Redirect {
     /// The node forwards the command to the primary and returns its reply: `proxy` and `standalone`.
     Proxy,
-    /// Redis Cluster's MOVED, with the address of the primary. The node shows only the keys that it is primary of.
+    /// Redis Cluster's MOVED, with the address of the primary. The node shows only the keys that it is
+    /// primary of.
     Cluster,
 }
 

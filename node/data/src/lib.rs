@@ -1,19 +1,15 @@
 //! The data plane: orders, replicates and copies the records of this node's partitions, and routes requests.
 //!
-//! [`plane`] assembles its parts. Each owns its fields, and none calls one of a later line:
-//! - [`shared`]: lease, committed state, disks, damage, limits; [`peers::ask`], [`peers::authorize`] and [`peers::probe`] for
-//!   messages of peers; [`look_back`]: former versions of keys;
-//! - [`cells`]: the partitions behind a lock each. [`cells::execute`] executes operations, [`cells::receive`] takes writes
-//!   of primaries, [`cells::perform`] and [`cells::store`] do what [`crate::partition`] decides, [`cells::turns`] wakes blocked
-//!   clients, [`cells::cold_bookkeeping`] loads journals and origins;
-//! - [`walk`]: requests about many keys; [`heal`]: damaged records; [`route`]: the way of a request to its
-//!   primary; [`moment`]: all partitions at one point in time;
-//! - [`copy`]: makes replicas equal to their primary;
-//! - [`roles`]: follows the committed state; [`maintenance`], [`maintenance::clean`], [`expire`] and [`sweeper`]:
-//!   periodic work; [`peers::serve`]: peers' calls; [`subscribers::publish`] and [`subscribers::notify`]: messages to subscribers; [`subscribers::listen`]
-//!   and [`subscribers::listeners`]: changes of keys, for clients that cache values; [`monitor`]: the commands of all
-//!   nodes; [`peers::front_ends`]: their scripts, subscribers and clients; [`capacity`]: the limits of databases;
-//!   [`peers::durability`]: syncs that clients ask for; [`peers::uses`]: samples for the hot keys.
+//! [`partition`] and [`recovery`] decide, without I/O or clock. The other modules perform that, and [`plane`]
+//! assembles them:
+//! - [`shared`]: lease, committed state, disks, damage, limits; [`look_back`]: former versions of keys;
+//! - [`cells`]: the partitions behind a lock each, and the operations and frames that they execute;
+//! - [`route`]: the way of a request to its primary; [`walk`]: requests about many keys; [`moment`]: all
+//!   partitions at one point in time;
+//! - [`copy`]: makes replicas equal to their primary; [`heal`]: damaged records;
+//! - [`roles`]: follows the committed state; [`maintenance`], [`expire`] and [`sweeper`]: periodic work;
+//! - [`peers`]: calls between nodes; [`subscribers`]: messages and changes of keys for clients; [`monitor`]:
+//!   the commands of all nodes; [`capacity`]: the limits of databases.
 
 mod capacity;
 mod cells;

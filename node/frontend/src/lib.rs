@@ -1,10 +1,9 @@
 //! The front ends: the servers for Redis, memcached and HTTP clients. They reach keys through the
 //! [data plane](caskade_data::Plane), and all that lies above them through [`node::Node`].
 //!
-//! `server` accepts clients, `threads` runs their connections, `connection` is one of them, `pipeline` holds
-//! its pending replies, for every protocol; `resp` and `memcached` implement `protocol::ClientProtocol`.
-//! `batched` reads and writes many sockets at once, and `arrival` measures how long their input has waited.
-//! `http` has health checks and metrics, on a server of its own.
+//! `connection` accepts clients and runs their pipelines, for every protocol; [`resp`] and [`memcached`] are
+//! these protocols. [`access`] checks permissions, and [`script`] runs Lua. [`http`] has health checks and
+//! metrics, on a server of its own.
 //!
 //! Invariants: replies are in the order of their commands; a command sees the effects of the commands before
 //! it on its connection (`order`); every buffer is bounded (`connection_memory`).

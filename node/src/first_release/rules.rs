@@ -1,9 +1,9 @@
 //! The effects that release 13ac6ed gave to the changes of members and replicas.
 //!
 //! The nodes of that release acted on the resulting states: they copied, served and dropped partitions. So
-//! its entries must lead to exactly those states, whatever [`caskade_cluster::state`] makes of such changes. Only the
-//! computation of the ring is shared with it. Pure. A function that returns `None` found its change void, and
-//! changed nothing.
+//! its entries must lead to exactly those states, whatever [`caskade_cluster::state`] makes of such changes.
+//! Only the computation of the ring is shared with it. Pure. A function that returns `None` found its change
+//! void, and changed nothing.
 
 use std::collections::BTreeMap;
 

@@ -22,8 +22,8 @@ const PROTOCOL_OF_TESTS: ProtocolVersion = PROTOCOL_MAX + 1;
 
 /// The remedies for a cluster whose version this build no longer supports.
 pub const UPGRADE_WAYS: &str = "Either stop all nodes, and start the new programs on the same directories. \
-    Or first upgrade node by node to release 0.5.0, remove the setting protocol_max, and upgrade or remove each \
-    member that is down; then upgrade node by node to this release";
+    Or first upgrade node by node to release 0.5.0, remove the setting protocol_max, and upgrade or remove \
+    each member that is down; then upgrade node by node to this release";
 
 /// Adds [`UPGRADE_WAYS`] to a coordinator's refusal if the cause is such a version.
 pub fn with_upgrade_ways(refusal: String) -> String {
@@ -101,7 +101,7 @@ impl ClusterState {
         }
     }
 
-    /// Returns whether the version in use is older than the last release, so that this build cannot take part.
+    /// Returns whether the version in use is older than that of the last release.
     pub fn is_of_old_release(&self) -> bool {
         (1..PROTOCOL_MIN).contains(&self.protocol_version)
     }

@@ -1,6 +1,7 @@
 //! Memory and time limits of one connection, the same for all front ends.
 //!
-//! - Memory: a connection reserves the memory of its requests in the node's [pool](caskade_base::pool), before it
+//! - Memory: a connection reserves the memory of its requests in the node's [pool](caskade_base::pool),
+//! before it
 //!   reads or starts them. Without room it waits, and its socket is not read. While others wait, a connection
 //!   that holds much is closed if its client stalls.
 //! - The setting `client_buffer_bytes`: a connection whose buffers would take those of all connections beyond
