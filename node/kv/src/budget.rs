@@ -31,7 +31,7 @@ impl Failure {
     }
 }
 
-/// Returns whether an answer refuses long work. Before protocol 3, primaries refuse only large copies so.
+/// Returns whether an answer refuses long work.
 #[inline]
 pub fn is_long(answer: &Answer) -> bool {
     answer.as_ref().is_err_and(|failure| failure.is_long() || failure.is_too_large_to_copy())

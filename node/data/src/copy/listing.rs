@@ -1,8 +1,7 @@
 //! Lists the records of a primary and of a replica side by side, one stretch of positions after the other.
 //!
 //! Invariants: both lists of a stretch are complete, and have a bounded length. The primary's list is taken
-//! after the replica's. Under peer protocol 1 the replica sends its whole list in one answer, which fails
-//! for a partition whose list exceeds a frame.
+//! after the replica's.
 
 use std::collections::VecDeque;
 

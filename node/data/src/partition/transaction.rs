@@ -37,7 +37,7 @@ pub(crate) const BATCH_BYTES_MAX: u64 = 48 << 20;
 pub(super) const BATCH_RECORD_OVERHEAD: u64 = 64;
 /// Upper bound of the records of one write.
 pub(super) const RECORDS_MAX: u64 = BATCH_BYTES_MAX / BATCH_RECORD_OVERHEAD;
-/// Budget of work that no entry node can take on: that of the primary itself, and all before protocol 3.
+/// Budget of work that no entry node can take on: that of the primary itself.
 const UNMOVED_COST_MAX: u64 = 256 << 20;
 
 pub(crate) const TOO_MUCH: &str = "the values that one transaction reads are too large together";

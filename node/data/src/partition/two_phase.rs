@@ -42,7 +42,7 @@ const DECISION_KEPT_MS: u64 = 60_000;
 /// Upper bound of the bytes of a prepared share, and of all shares in the journal's own record, so that this
 /// fits into one write.
 pub(super) const JOURNAL_BYTES_MAX: u64 = 16 << 20;
-/// Upper bound of the bytes of the shares in that record from peer protocol 4 on. Further ones get slots.
+/// Upper bound of the bytes of the shares in that record. Further ones get slots.
 const INLINE_BYTES_MAX: u64 = 1 << 10;
 /// The same bound in a simulation with small sizes, where only the shortest shares stay in the journal.
 const SMALL_INLINE_BYTES: u64 = 56;

@@ -2,8 +2,8 @@
 //! [`TwoPhase`].
 //!
 //! Invariant: an attempt that is not committed has no effect, and is repeated under a new id. The serial
-//! commit here serves a single partition, large shares and older peer protocols. All other transactions
-//! commit in [parallel](super::parallel).
+//! commit here serves a single partition and large shares. All other transactions commit in
+//! [parallel](super::parallel).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //!
 //! Small [`reads`] and the writes of [`shared_calls`] leave through an [`outbox`], and [`forwards`] bounds
 //! the wait for answers. [`runs`] keeps the order of the writes of one key. [`once`] repeats writes with
-//! receipts, and [`versions`] keeps from old nodes what they cannot decode. At its primary, an operation may
-//! be [`parked`] behind a lock, wait for a [`cold`] record, or be refused as [`long`].
+//! receipts. At its primary, an operation may be [`parked`] behind a lock, wait for a [`cold`] record, or be
+//! refused as [`long`].
 
 mod cold;
 mod cold_queue;
