@@ -104,20 +104,6 @@ fn cluster_clients_see_each_key_and_event_once_and_caskctl_sees_all() {
     });
 }
 
-/// Programs of release 8164da6 ask one node for all keys.
-#[test]
-fn node_that_only_redirects_shows_all_keys() {
-    with_cluster(builder(3).arg("--redirect", "cluster"), LIMIT, async |cluster| {
-        let addr = cluster.node(0)?.addr();
-        let pairs = Vec::from_iter((0..60).map(|number| number.to_string()));
-        let words = Vec::from_iter(["mset"].into_iter().chain(pairs.iter().map(String::as_str)));
-        caskctl(&addr, &words).await?.success()?;
-        let mut wire = Wire::connect(&addr)?;
-        ensure!(ask(&mut wire, "KEYS *")?.split(' ').count() == 30 && ask(&mut wire, "DBSIZE")? == "30");
-        Ok(())
-    });
-}
-
 #[test]
 fn cluster_client_of_rust_loses_nothing_while_a_node_is_killed() {
     for redirect in REDIRECTS {

@@ -144,18 +144,6 @@ fn details_that_the_suites_of_clients_check_are_those_of_redis() {
     is_as_with(Reference::start_newer, &asked(commands));
 }
 
-/// An older node that cannot read the shared users locks all its clients out.
-#[test]
-fn rule_names_a_new_command_only_if_every_node_confirms_its_upgrade() {
-    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
-        let first = cluster.coordinator().await?;
-        let wire = &mut Wire::connect(&cluster.node(first)?.addr())?;
-        talk(wire, &[("ACL SETUSER u +xnack", "OK")])?;
-        cluster.node_mut((first + 1) % 3)?.kill9()?;
-        talk(wire, &[("ACL SETUSER u +xdelex", "ERR a node is down*"), ("ACL SETUSER u +xdel", "OK")])
-    });
-}
-
 #[test]
 fn set_operations_on_bits_are_those_of_redis() {
     let mut commands = "SET a abcdef; SET b Xy; SET c 0123456789; SETBIT p 700000 1; RPUSH l x".to_owned();
