@@ -48,6 +48,8 @@ pub(super) struct Founding {
     own: NodeId,
     /// Number of nodes that must answer in each round, including this one; 0: all of the list.
     expected: usize,
+    /// A witness holds no data, and so leaves the founding to the others.
+    pub(super) is_witness: bool,
     claims: bool,
     /// Consecutive rounds in which this node claimed and met no obstacle.
     clear_rounds: u32,
@@ -56,15 +58,15 @@ pub(super) struct Founding {
 impl Founding {
     /// Creates the part of a node that claims.
     pub(super) fn new(own: NodeId, expected: usize) -> Self {
-        Self { own, expected, claims: true, clear_rounds: 0 }
+        Self { own, expected, is_witness: false, claims: true, clear_rounds: 0 }
     }
 
     /// Takes the results of a round in the order of the bootstrap list; returns whether this node founds.
     pub(super) fn founds_after(&mut self, peers: &[Peer]) -> bool {
         // Where no list begins with its own node, all would wait: a listed node steps in once all others do.
         let all_wait = peers.iter().all(|peer| matches!(peer, Peer::Itself | Peer::Waits(_)));
-        let is_candidate =
-            peers.first() == Some(&Peer::Itself) || (all_wait && peers.contains(&Peer::Itself));
+        let has_turn = peers.first() == Some(&Peer::Itself) || (all_wait && peers.contains(&Peer::Itself));
+        let is_candidate = has_turn && !self.is_witness;
         let are_enough = self.answering(peers) >= self.expected(peers);
         let is_clear = are_enough && !peers.iter().any(|peer| matches!(peer, Peer::Silent | Peer::Claims(_)));
         let yields = peers.iter().any(|peer| matches!(peer, Peer::Claims(other) if *other < self.own));
@@ -179,6 +181,16 @@ mod tests {
     fn exactly_one_node_founds_in_any_order_of_lists_starts_and_answers() {
         for seed in 0..300 {
             assert_eq!(founders(&mut StdRng::seed_from_u64(seed)), 1, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn witness_stands_back_although_all_others_wait_for_it() {
+        let [own, other] = [31, 32].map(|byte| NodeId::from_bytes([byte; 32]));
+        for peers in [[Peer::Waits(other), Peer::Itself], [Peer::Itself, Peer::Waits(other)]] {
+            let mut founding = Founding::new(own, 0);
+            founding.is_witness = true;
+            assert!((0..10).all(|_| !founding.founds_after(&peers)) && !founding.claims, "{peers:?}");
         }
     }
 

@@ -89,6 +89,7 @@ pub(crate) async fn find_cluster(
         return Ok(None);
     }
     let mut founding = Founding::new(network.local(), settings.bootstrap_expect as usize);
+    founding.is_witness = settings.weight == 0;
     let mut rounds = 0_u32;
     loop {
         match ask_round(network, bootstrap).await? {
