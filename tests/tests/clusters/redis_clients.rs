@@ -8,13 +8,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use caskade_tests::balancer::Balancer;
-use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{Builder, Cluster, Python, run_for, tools, with_cluster};
 use redis::cluster::ClusterClientBuilder;
 use redis::{RedisResult, cmd};
 
 use crate::addresses::caskctl;
-use crate::calls::ask;
 
 /// Includes the time to install Python packages.
 pub(crate) const LIMIT: Duration = Duration::from_secs(240);
