@@ -296,7 +296,7 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
     fn one(&mut self, operation: &Operation) -> Result<Result<Outcome, ActionError>, E> {
         let live = self.live(&operation.key)?;
         let at = At { version: self.draft.version(&operation.key), ..self.draft.at };
-        if paged::needs_pages(&operation.action, live.as_ref()) {
+        if paged::needs_pages(&operation.action, live.as_ref(), || self.draft.divides_strings) {
             return self.in_pages(operation, live.as_ref(), &at);
         }
         let window = live.as_ref().and_then(|entry| Window::of(&operation.action, entry, &at));

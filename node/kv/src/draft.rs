@@ -87,6 +87,8 @@ pub struct Draft {
     pub(super) footprint: Footprint,
     /// Bytes of the steps' arguments. Their connection has reserved the memory for writing them.
     pub prepaid_bytes: u64,
+    /// Whether a plain string may get pages.
+    pub divides_strings: bool,
     /// The cache for a transaction that only reads.
     pub inner_pages: Option<std::sync::Arc<InnerPages>>,
     /// The large copies so far, whose pages the caller has to stage. `None`: it cannot, so they are refused.
@@ -112,6 +114,7 @@ impl Draft {
             budget: Budget { spent: 0.into(), limit: u64::MAX },
             footprint: Footprint::default(),
             prepaid_bytes: 0,
+            divides_strings: false,
             inner_pages: None,
             originals: None,
             expected: None,

@@ -23,9 +23,10 @@ const PLAIN_BYTES_MAX: u64 = 16 << 10;
 /// Bytes that a count or a search of bits reads at a time.
 const SEARCHED_BYTES: u64 = 64 << 10;
 
-/// Returns whether an action on this live record reads or writes the pages of a string.
+/// Returns whether an action on this live record reads or writes the pages of a string. `may_divide` returns
+/// whether a plain string may get pages.
 #[inline]
-pub fn needs_pages(action: &Action, live: Option<&Entry>) -> bool {
+pub fn needs_pages(action: &Action, live: Option<&Entry>, may_divide: impl FnOnce() -> bool) -> bool {
     let (user_flags, value) = live.map_or((0, &[][..]), |entry| (entry.user_flags, &entry.value[..]));
     let action = match action {
         Action::IfVersion(version, inner) if live.is_some_and(|entry| entry.version == *version) => inner,
@@ -47,7 +48,7 @@ pub fn needs_pages(action: &Action, live: Option<&Entry>) -> bool {
         Action::Fields(fields) if action.writes() => end_of(fields),
         _ => return false,
     };
-    end.max(value.len() as u64) > sized(PLAIN_BYTES_MAX, 64)
+    end.max(value.len() as u64) > sized(PLAIN_BYTES_MAX, 64) && may_divide()
 }
 
 fn end_of(fields: &[Field]) -> u64 {

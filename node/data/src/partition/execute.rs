@@ -322,7 +322,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             (current, saw_pending) = (entry(pending.clone()), true);
         }
         let expired = is_expired(&current);
-        if paged::needs_pages(action, current.as_ref().filter(|_| !expired)) {
+        if paged::needs_pages(action, current.as_ref().filter(|_| !expired), || true) {
             let only = Transaction::of(Step::One(Operation { key: key.clone(), action: action.clone() }));
             let decided = self.decide_transaction(node, now, partition_of(key), &only)?;
             return Ok(Decided { result: decided.result.and_then(only_outcome), ..decided });

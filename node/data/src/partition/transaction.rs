@@ -67,6 +67,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         check(partition, transaction)?;
         let at = self.next_at(now);
         let mut draft = Draft::new(at.version.into(), node.functions(), at);
+        draft.divides_strings = true;
         if !transaction.writes() {
             draft.inner_pages = node.inner_pages();
         }

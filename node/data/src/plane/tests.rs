@@ -199,6 +199,12 @@ fn sum(of: i64) -> Result<Outcome, Failure> {
 fn added(action: &Action) -> (Vec<i64>, bool) {
     match action {
         Action::Add(number) => (vec![*number], false),
+        Action::Once(once) => match &once.purpose {
+            caskade_kv::Purpose::Execute { transaction, .. } => {
+                added(&Action::Transaction(transaction.clone()))
+            }
+            other => panic!("{other:?}"),
+        },
         Action::Transaction(Transaction { watched, steps }) if watched.is_empty() => {
             let number = |step: &Step| match step {
                 Step::One(Operation { action: Action::Add(number), .. }) => *number,

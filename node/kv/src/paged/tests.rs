@@ -63,7 +63,7 @@ proptest! {
         let mut model = Entry { value: vec![255; 70].into(), user_flags: 7, expiry_ms: 9, version: 1 };
         let (mut stored, mut pages) = (model.clone(), BTreeMap::<Bytes, Bytes>::new());
         for (place, action) in [Action::SetBit(3, false)].iter().chain(&actions).enumerate() {
-            let (found, writes) = match needs_pages(action, Some(&stored)) {
+            let (found, writes) = match needs_pages(action, Some(&stored), || true) {
                 true => evaluate((&key, action), Some(&stored), &at, &pages, || 1).unwrap(),
                 false => (crate::evaluate(action, Some(&stored), &at), Writes::new()),
             };

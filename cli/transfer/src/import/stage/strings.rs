@@ -27,11 +27,12 @@ impl Entry {
         let (Content::String(bytes) | Content::Paged(bytes)) = &mut self.content else { return Ok(true) };
         let value = Bytes::from(std::mem::take(bytes));
         let former = caskade_kv::Entry { value, user_flags: self.user_flags, expiry_ms: 0, version: 1 };
-        if !paged::needs_pages(action, Some(&former)) {
+        if !paged::needs_pages(action, Some(&former), || true) {
             *bytes = former.value.into();
             return Ok(paged::edit(action, bytes, at));
         }
         let mut draft = Draft::new(spill.new_id(), |_| None, *at);
+        draft.divides_strings = true;
         let read = |key: &Bytes| if *key == KEY { Ok(Some(former.clone())) } else { spill.record(key) };
         let is_done = match draft.step(&Step::One(Operation { key: KEY, action: action.clone() }), read) {
             Err(Failure::Damaged(text)) => return Err(anyhow!(text)),

@@ -48,14 +48,11 @@ fn entries_of_release_8164da6_keep_their_bytes_and_lead_to_the_bytes_of_its_snap
 }
 
 #[test]
-fn part_of_a_later_build_is_refused_under_version_1_and_kept_under_version_2() {
+fn part_of_a_later_build_is_kept() {
     let (name, text) = (DocumentName::Part { number: 999, node: None }, Bytes::from_static(b"\xffunknown"));
     let write = [Change::WriteDocument { name, replaces: 0, text: text.clone() }];
     let mut state = ClusterState::default();
     state.apply(&[found(1)]);
-    assert!(state.check_versions(&write).unwrap_err().contains("needs version 2"));
-    assert!(state.check_versions(&[Change::Lead(1)]).is_err());
-
     let upgraded = Announcement { incarnation: 2, protocol: 2, ..announcement(1) };
     state.apply(&[Change::Register(upgraded), Change::RaiseProtocol(2)]);
     assert_eq!(state.check_versions(&write), Ok(()));

@@ -129,7 +129,11 @@ impl Node {
         };
         let (store, appends, answers) = Default::default();
         let mut node = Self { primary: Primary::new(1, None, 0), store, now, appends, answers };
-        assert_eq!(node.run(&call(A, elements)), len(elements));
+        // In steps, because a primary leaves long work to the entry node.
+        for present in (0..elements).step_by(1000) {
+            let added = (elements - present).min(1000);
+            assert_eq!(node.run(&call(A, added)), len(present + added));
+        }
         node
     }
 

@@ -11,7 +11,7 @@ fn entry_node_with_driver() -> (Arc<Plane>, Arc<Asked>, Driver) {
     let (plane, asked) = entry_node();
     let mut state = founded();
     state.epoch += 1;
-    state.protocol_version = 2;
+    state.protocol_version = 6;
     plane.follow(Arc::new(state), 1);
     let driver = Driver::of(&plane.committer);
     (plane, asked, driver)
@@ -61,11 +61,11 @@ async fn transaction_keeps_no_lock_while_it_waits_for_permits() {
         }
         _ => None,
     };
-    assert!(matches!(next().await, Some(TwoPhase::Lock { waits: true, .. })));
+    assert!(matches!(next().await, Some(TwoPhase::Acquire { waits: true, .. })));
     assert!(matches!(next().await, Some(TwoPhase::Finish { committed: false })));
     assert!(next().await.is_none());
     drop(permits);
-    assert!(matches!(next().await, Some(TwoPhase::Lock { .. })));
+    assert!(matches!(next().await, Some(TwoPhase::Acquire { .. })));
 }
 
 #[tokio::test(start_paused = true)]

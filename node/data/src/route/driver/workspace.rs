@@ -105,6 +105,7 @@ impl Workspace {
         let driver = &self.inputs.driver;
         self.draft = new_draft(driver, origin, driver.shared().time.now_ms());
         self.replay = (origin == REPLAYED).then(Vec::new);
+        self.draft.divides_strings = true;
         self.draft.originals = (origin != REPLAYED).then(Default::default);
         self.draft.expected = Some(self.inputs.expected.clone());
         self.draft.prepaid_bytes = self.prepaid_bytes;
