@@ -61,7 +61,6 @@ pub(crate) fn take(core: &Core, to: &Path) -> Result<Snapshot, SnapshotError> {
     let mut copy = eras.clone();
     // The snapshot has only the listed files, so no file remains to be removed.
     copy.removed.clear();
-    copy.is_raised = core.directory.format().is_needed();
     write_whole(file_system, &to.join(eras_name()), &copy.encode())?;
     sync_directory(file_system, to)?;
     let data_bytes = listed.iter().map(|file| file.len).sum();

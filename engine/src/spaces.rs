@@ -107,12 +107,6 @@ pub fn is_part_of_collection(key: &[u8]) -> bool {
     matches!(split(key), Some((b'p' | b'r' | b'a', _)))
 }
 
-/// Returns whether a store needs its second format version for a record of this key.
-#[inline]
-pub(crate) fn is_of_second_format(key: &[u8]) -> bool {
-    matches!(split(key), Some((b'd' | b'k' | b'p' | b'r' | b'a', _)))
-}
-
 /// Returns the bytes before the clients' keys of a database other than 0, in one partition.
 pub(crate) fn database_prefix(database: Database, placement: Placement, partition: Partition) -> Vec<u8> {
     let mut key =

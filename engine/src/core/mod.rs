@@ -252,7 +252,6 @@ impl Core {
 
     /// Appends records, waits, and publishes them.
     pub(crate) fn apply(&self, records: Vec<Record>) -> Result<(), AppendError> {
-        self.directory.format().expect(&records);
         let unwritten = |record| AppendedRecord::new(record, &self.keydir).unwritten(record);
         self.append_and_publish(&mut records.iter().map(unwritten).collect::<Vec<_>>())
     }

@@ -5,7 +5,6 @@
 //! replaced as a whole (written under a temporary name, synced, renamed, directory synced). So a name always
 //! refers to the former or the new state, and a data file always has a whole header.
 
-pub(crate) mod format_version;
 pub(crate) mod metadata;
 pub(crate) mod reserve;
 
@@ -17,7 +16,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use self::format_version::FormatVersion;
 use self::reserve::{Reserve, TRIES};
 use crate::error::{IoError, OpenError};
 use crate::file_system::{FileHandle, FileSystem, OpenMode};
@@ -64,7 +62,6 @@ pub(crate) struct Directory {
     /// invalid.
     ids_ceiling: Mutex<Option<u64>>,
     reserve: Reserve,
-    format: FormatVersion,
 }
 
 /// Ids of a directory's data, hint and history files, ascending.
@@ -140,8 +137,7 @@ impl Directory {
         let reserve = Reserve::open(file_system.clone(), path, reserve_bytes);
         let path = path.to_owned();
         let highest_id = AtomicU64::new(0);
-        let format = FormatVersion::default();
-        let mut directory = Self { file_system, path, _lock: lock, highest_id, ids_ceiling, reserve, format };
+        let mut directory = Self { file_system, path, _lock: lock, highest_id, ids_ceiling, reserve };
         let listing = directory.list()?;
         // A killed process may have left names that are not durable. Bytes written to such a file could be
         // lost with its name.
@@ -170,15 +166,6 @@ impl Directory {
     /// Returns the space reserved for operations that free space.
     pub(crate) fn reserve(&self) -> &Reserve {
         &self.reserve
-    }
-
-    pub(crate) fn format(&self) -> &FormatVersion {
-        &self.format
-    }
-
-    /// Raises the format version durably, if a record that waits for the log needs it.
-    pub(crate) fn raise_format(&self) -> Result<(), IoError> {
-        self.format.raise_if_needed(|bytes| self.write_eras(bytes))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -347,12 +334,13 @@ impl Directory {
     /// floor, and removes the files that a merge has replaced, also from the listing.
     pub(crate) fn load_eras(&self, listing: &mut Listing) -> Result<Eras, OpenError> {
         match read_eras_file(&*self.file_system, &self.path)? {
-            Some((mut eras, is_of_first_release)) => {
-                self.format.loaded(&eras);
-                if is_of_first_release {
-                    // That release rejects the present eras file. It must not open the store after the first
-                    // append, because it would cut or quarantine records with flags that it does not know.
+            Some((mut eras, bytes)) => {
+                if !Eras::has_present_format(&bytes) {
+                    // Releases that know only the older format reject the present file. They must not open the
+                    // store after the first append, because they would cut or quarantine its records.
                     self.store_eras(&eras).map_err(|error| error.error)?;
+                }
+                if first_release::wrote(&bytes) {
                     tracing::info!(store = %self.path.display(),
                         "migrated a store of release 13ac6ed; this start replaces its hint files");
                 }
@@ -393,10 +381,7 @@ impl Directory {
 
     /// Replaces the eras file durably; on a full disk with space from the reserve.
     pub(crate) fn store_eras(&self, eras: &Eras) -> Result<(), StoreErasError> {
-        self.format.store(eras, |bytes| self.write_eras(bytes))
-    }
-
-    fn write_eras(&self, bytes: &[u8]) -> Result<(), StoreErasError> {
+        let bytes = &eras.encode();
         let mut stored = self.store_eras_once(bytes);
         for _ in 0..TRIES {
             let is_full = matches!(&stored, Err(failed) if failed.settled && failed.error.is_no_space());
@@ -505,15 +490,18 @@ pub(crate) fn read_eras(file_system: &dyn FileSystem, directory: &Path) -> Resul
     Ok(read_eras_file(file_system, directory)?.map(|(eras, _)| eras))
 }
 
-/// Reads the eras file like [`read_eras`]; also returns whether the first release wrote it.
-fn read_eras_file(file_system: &dyn FileSystem, directory: &Path) -> Result<Option<(Eras, bool)>, OpenError> {
+/// Reads the eras file like [`read_eras`]; also returns its bytes.
+fn read_eras_file(
+    file_system: &dyn FileSystem,
+    directory: &Path,
+) -> Result<Option<(Eras, Vec<u8>)>, OpenError> {
     let path = directory.join(ERAS_NAME);
     let bytes = match read_small(file_system, &path) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(e) => return Err(IoError::new("read", &path, e).into()),
     };
-    Eras::decode(&bytes).map(|eras| Some((eras, first_release::wrote(&bytes)))).map_err(|bad| match bad {
+    Eras::decode(&bytes).map(|eras| Some((eras, bytes))).map_err(|bad| match bad {
         Bad::FormatVersion(_) | Bad::Former => OpenError::Format { path, reason: bad.to_string() },
         bad => OpenError::Eras { path, reason: bad.to_string() },
     })

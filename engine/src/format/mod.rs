@@ -33,7 +33,7 @@
 //! | separator 8 | newest collected tombstone 8 x 1024 | crc 4 |
 //!
 //!   the separator (all bits set) and the versions after it are absent while all these versions are 0
-//!   format version 2, in the same layout: the store may have heads; see `format_version`
+//!   its format version is 2; version 1, in the same layout, is that of stores without heads and pages
 //!
 //! ids file
 //! | magic 8 | file id ceiling 8 | crc 4 |
@@ -69,8 +69,8 @@ pub const HEAD: u64 = 1 << 38;
 
 /// Version of the layout; files of another version are rejected.
 pub(crate) const FORMAT_VERSION: u32 = 1;
-/// Version in the eras file of a store that may have heads, pages, or keys of numbered databases.
-const RAISED_VERSION: u32 = 2;
+/// Version of the eras file.
+const ERAS_VERSION: u32 = 2;
 
 const FILE_MAGIC: [u8; 8] = *b"CKADDATA";
 const FILE_VERSION_AT: usize = FILE_MAGIC.len();
@@ -598,8 +598,6 @@ pub(crate) struct Eras {
     pub(crate) removed: Vec<u64>,
     /// Version of the newest tombstone that merges have dropped, by partition; 0: none.
     pub(crate) collected: Vec<u64>,
-    /// Whether the file has the second format version.
-    pub(crate) is_raised: bool,
 }
 
 impl Eras {
@@ -611,7 +609,6 @@ impl Eras {
             eras: vec![0; PARTITIONS.into()],
             removed: Vec::new(),
             collected: vec![0; PARTITIONS.into()],
-            is_raised: false,
         }
     }
 
@@ -619,8 +616,7 @@ impl Eras {
         debug_assert!(self.removed.len() <= ERAS_REMOVED_MAX);
         let mut bytes = Vec::with_capacity(ERAS_LEN_MAX);
         bytes.extend_from_slice(&ERAS_MAGIC);
-        let version = if self.is_raised { RAISED_VERSION } else { FORMAT_VERSION };
-        bytes.extend_from_slice(&version.to_le_bytes());
+        bytes.extend_from_slice(&ERAS_VERSION.to_le_bytes());
         bytes.extend_from_slice(&self.file_id_floor.to_le_bytes());
         bytes.extend_from_slice(&self.version_floor.to_le_bytes());
         for era in &self.eras {
@@ -638,13 +634,18 @@ impl Eras {
         bytes
     }
 
+    /// Returns whether these bytes begin like those of [`Eras::encode`].
+    pub(crate) fn has_present_format(bytes: &[u8]) -> bool {
+        bytes.strip_prefix(&ERAS_MAGIC).is_some_and(|rest| rest.starts_with(&ERAS_VERSION.to_le_bytes()))
+    }
+
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Bad> {
         if bytes.len() > ERAS_LEN_MAX {
             return Err(Bad::Fields);
         }
-        let (body, is_raised) = match checked_body(bytes, (ERAS_MAGIC, first_release::ERAS_MAGIC)) {
-            Err(Bad::FormatVersion(RAISED_VERSION)) => (&bytes[..bytes.len() - CRC_LEN], true),
-            checked => (checked?, false),
+        let body = match checked_body(bytes, (ERAS_MAGIC, first_release::ERAS_MAGIC)) {
+            Err(Bad::FormatVersion(ERAS_VERSION)) => &bytes[..bytes.len() - CRC_LEN],
+            checked => checked?,
         };
         let file_id_floor = u64_at(body, ERAS_FLOOR_AT).ok_or(Bad::Short)?;
         let version_floor = u64_at(body, ERAS_VERSION_FLOOR_AT).ok_or(Bad::Short)?;
@@ -665,7 +666,6 @@ impl Eras {
             eras: eras.iter().map(|era| Era::from_le_bytes(*era)).collect(),
             removed,
             collected,
-            is_raised,
         })
     }
 }

@@ -204,7 +204,7 @@ pub fn eras_file(bytes: &[u8]) {
     }
     let decoded = Eras::decode(&bytes);
     if let Ok(eras) = &decoded
-        && !first_release::wrote(&bytes)
+        && Eras::has_present_format(&bytes)
     {
         assert_eq!(eras.encode(), bytes);
     }

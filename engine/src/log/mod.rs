@@ -228,7 +228,6 @@ impl Log {
             Err(error) => return shared.reject((appended, done), error),
         };
         shared.counters.appends.fetch_add(1, Ordering::Relaxed);
-        shared.directory.format().expect(records);
         // An empty append needs no time: it must not end the history while the clock does not know one.
         let written_ms = written_ms.or(records.is_empty().then_some(0));
         for (record, stamp) in appended.records.iter_mut().zip(stamps) {

@@ -262,7 +262,6 @@ impl Writer {
             return Err(AppendError::Closed);
         }
         self.remove_leftover(directory)?;
-        directory.raise_format()?;
         if self.end + group.len() as u64 > self.file_limit() && self.end > FILE_HEADER_LEN as u64 {
             self.rotate(directory)?;
         }

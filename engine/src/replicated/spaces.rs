@@ -52,11 +52,6 @@ impl Store {
         all_partitions().map(|partition| self.client_stats(partition).live_keys).sum()
     }
 
-    /// Returns whether the store has had a record of a collection, or a key of another database than 0.
-    pub fn has_had_types(&self) -> bool {
-        self.0.directory.format().is_needed()
-    }
-
     /// Returns the spaces of a partition that have live keys, ascending, with their figures.
     pub fn spaces(&self, partition: Partition) -> Vec<(Space, SpaceStats)> {
         self.0.keydir.spaces(partition)

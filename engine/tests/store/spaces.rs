@@ -13,7 +13,7 @@ use caskade_engine::slots::{Partition, all_partitions, partition_of, reserved_ke
 use caskade_engine::snapshot::restore_on;
 use caskade_engine::spaces::{Placement, Space, alarm_key, anchor_key, page_key, space_of, stored_key};
 use caskade_engine::stats::SpaceStats;
-use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall, FileSystem};
+use caskade_engine::testing::{FaultyFileSystem, FileSystem};
 use caskade_engine::{HEAD, Options, Record, SyncPolicy, USER_FLAGS_MAX};
 
 use crate::support::{Draw, Model, STORE, open_store_on, quiet, tombstone, value};
@@ -59,24 +59,26 @@ fn head_keeps_its_flags_in_merges_the_history_snapshots_and_starts() {
     }
 }
 
+/// Returns a disk with a store of the first format, which has the key `old`.
+fn store_of_first_format(options: &Options) -> FaultyFileSystem {
+    let (disk, path) = (FaultyFileSystem::new(), Path::new(STORE).join("eras"));
+    open(&disk, options).apply(vec![value(b"old", 1, b"")]).unwrap();
+    let mut eras = disk.read_file(&path).unwrap();
+    eras[8] = 1;
+    let (body, crc) = eras.split_last_chunk_mut().unwrap();
+    *crc = crc32fast::hash(body).to_le_bytes();
+    disk.write_file(&path, &eras).unwrap();
+    disk
+}
+
 #[test]
-fn no_crash_leaves_a_record_of_the_second_format_in_a_store_of_the_first() {
-    let keys = [page_key(7, 1, 0), anchor_key(7, 1), alarm_key(b"a"), stored_key(1, Placement::Spread, b"a")];
-    let together = tombstone(&stored_key(1, Placement::Together, b"a"), 9);
-    let records = keys.iter().map(|key| value(key, 9, b"")).chain([head(b"a", 9), together]);
-    for (record, sync) in
-        records.flat_map(|new| [(new.clone(), SyncPolicy::Always), (new, SyncPolicy::Never)])
-    {
-        let (disk, options) = (FaultyFileSystem::new(), quiet(sync));
-        let store = open(&disk, &options);
-        store.apply(vec![value(b"old", 1, b""), value(&reserved_key(7, "transactions"), 2, b"")]).unwrap();
-        store.apply(vec![value(b"old", 3, b"again")]).unwrap();
-        store.merge().unwrap();
-        assert_eq!(format_of(&disk, STORE), 1);
+fn no_crash_leaves_a_head_in_a_store_of_the_first_format() {
+    for sync in [SyncPolicy::Always, SyncPolicy::Never] {
+        let options = quiet(sync);
+        let disk = store_of_first_format(&options);
         disk.remember();
-        let (sender, appended) = std::sync::mpsc::channel();
-        store.append(vec![record.clone()], move |result| sender.send(result.map(drop)).unwrap());
-        appended.recv().unwrap().unwrap();
+        let store = open(&disk, &options);
+        store.apply(vec![head(b"a", 9)]).unwrap();
         store.close().unwrap();
         let states = disk.moments().into_iter().map(|moment| moment.before).chain([disk.killed()]);
         let mut outcomes = BTreeMap::new();
@@ -84,28 +86,9 @@ fn no_crash_leaves_a_record_of_the_second_format_in_a_store_of_the_first() {
             let format = format_of(&image, STORE);
             let store = open(&image, &options);
             assert!(store.read(b"old").unwrap().is_some());
-            *outcomes.entry((format, store.read(&record.key).unwrap().is_some())).or_insert(0) += 1;
+            *outcomes.entry((format, store.read(b"a").unwrap().is_some())).or_insert(0) += 1;
         }
-        assert!(outcomes.keys().eq(&[(1, false), (2, false), (2, true)]), "{record:?}: {outcomes:?}");
-    }
-}
-
-#[test]
-fn head_is_refused_as_long_as_the_format_cannot_be_raised() {
-    for call in [FileCall::Create, FileCall::Write, FileCall::Sync, FileCall::Rename, FileCall::SyncDirectory]
-    {
-        for fault in [Fault::io_error(call, 0), Fault::disk_full(call, 0)] {
-            let (disk, options) = (FaultyFileSystem::new(), quiet(SyncPolicy::Always));
-            let store = open(&disk, &options);
-            disk.inject(fault.lasting());
-            assert!(store.apply(vec![head(b"a", 1)]).is_err(), "{call:?}");
-            disk.clear_faults();
-            assert_eq!(open(&disk.killed(), &options).read(b"a").unwrap(), None, "{call:?}");
-            store.apply(vec![head(b"a", 2)]).unwrap();
-            let image = disk.crashed(1);
-            assert_eq!(format_of(&image, STORE), 2);
-            assert_eq!(open(&image, &options).read(b"a").unwrap(), Some(head(b"a", 2)));
-        }
+        assert!(outcomes.keys().eq(&[(1, false), (2, false), (2, true)]), "{outcomes:?}");
     }
 }
 

@@ -6,7 +6,6 @@ use std::io;
 
 use anyhow::ensure;
 use caskade_api::Status;
-use caskade_api::databases::Databases;
 use caskade_client::units;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
@@ -14,13 +13,12 @@ use caskade_engine::spaces::{Database, Space};
 use redis::cmd;
 use serde_json::{Map, Value, json};
 
-use super::description::{Description, FORMAT, FORMAT_WITH_TYPES, PartitionState};
+use super::description::{Description, FORMAT, PartitionState};
 use super::setup;
 use super::trees::Broken;
 use crate::args::CreateArgs;
 use crate::client::{Addr, Client, ClientError};
 use crate::clock::now_ms;
-use crate::collections::names::are_alike;
 use crate::compressed::COMPRESSION;
 use crate::exit::Exit;
 use crate::members;
@@ -47,8 +45,6 @@ pub(super) struct Contents {
     pub(super) bytes: u64,
     /// The same keys by stored database.
     pub(super) by_database: BTreeMap<Database, u64>,
-    /// Whether the files have a record of a collection, or a key of another database than 0.
-    pub(super) has_types: bool,
 }
 
 impl Contents {
@@ -64,13 +60,7 @@ impl Contents {
                 *by_database.entry(stored).or_default() += stats.live_keys;
             }
         }
-        Self {
-            partitions: partitions.collect(),
-            keys,
-            bytes,
-            by_database,
-            has_types: records.has_had_types(),
-        }
+        Self { partitions: partitions.collect(), keys, bytes, by_database }
     }
 }
 
@@ -101,10 +91,9 @@ impl Begun {
     ) -> anyhow::Result<Description> {
         let status = &self.status;
         continuity::confirm(addr, status).await?;
-        let has_types = contents.has_types || !are_alike(&updated.databases, &Databases::default());
         let spare = updated.databases.moving().map(|moving| updated.databases.stored(moving.spare));
         let mut description = Description {
-            format: if has_types { FORMAT_WITH_TYPES } else { FORMAT },
+            format: FORMAT,
             id: format!("{:032x}", rand::random::<u128>()),
             compression: COMPRESSION.to_owned(),
             began_ms: self.began_ms,

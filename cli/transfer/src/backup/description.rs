@@ -3,7 +3,7 @@
 //! ```text
 //! {
 //!   "sha256": "<64 hexadecimal digits: the SHA-256 of all bytes after them>",
-//!   "format": 1, ...
+//!   "format": 2, ...
 //! ```
 //!
 //! Release 8164da6 writes neither checksum nor id. A description with an id and no checksum is damaged.
@@ -16,10 +16,8 @@ use caskade_engine::slots::all_partitions;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// Version of the layout of a backup and of [`Description`].
-pub(super) const FORMAT: u32 = 1;
-/// The version of a backup that may have collections or several databases. Release 8164da6 rejects it.
-pub(super) const FORMAT_WITH_TYPES: u32 = 2;
+/// Version of the layout of a backup and of [`Description`]. Version 1 has only strings of database 0.
+pub(super) const FORMAT: u32 = 2;
 /// Bytes of a sealed document before its checksum.
 const SEAL_BEGIN: &[u8] = b"{\n  \"sha256\": \"";
 const SEAL_DIGITS: usize = 64;
@@ -101,8 +99,8 @@ impl Description {
     /// Checks a description that was part of a document, of which [`check_seal`] returned `is_sealed`.
     pub(super) fn check(&self, is_sealed: bool) -> anyhow::Result<()> {
         ensure!(
-            matches!(self.format, FORMAT | FORMAT_WITH_TYPES),
-            "it has format {}; this caskctl reads formats {FORMAT} and {FORMAT_WITH_TYPES}",
+            matches!(self.format, 1..=FORMAT),
+            "it has format {}; this caskctl reads formats 1 and {FORMAT}",
             self.format
         );
         ensure!(is_sealed || self.id.is_empty(), "it is damaged: it has lost its checksum");
@@ -117,11 +115,6 @@ impl Description {
         } else {
             self.id.clone()
         }
-    }
-
-    /// Returns whether the backup may have collections or several databases.
-    pub(super) fn may_have_types(&self) -> bool {
-        self.format != FORMAT
     }
 
     /// Returns whether `keys` includes the records that only nodes use, as in backups of release 8164da6.

@@ -168,12 +168,10 @@ async fn restore_undescribed(
             "description and files of backup {number} are damaged; nothing was written; use another backup"
         )
     })?;
-    let mut note =
-        "the files of the backup are whole, but its description is damaged and does not confirm them"
+    let note =
+        "the files of the backup are whole, but its description is damaged and does not confirm them; \
+        after a SWAPDB, the databases have the numbers that they had before it"
             .to_owned();
-    if store.has_had_types() {
-        note.push_str("; after a SWAPDB, the databases have the numbers that they had before it");
-    }
     let description = &Description::default();
     let opened = Opened { number, description, records: Arc::new(store), missing: 0, notes: vec![note] };
     restore::run(addr, opened, args, out).await

@@ -97,11 +97,11 @@ pub(super) struct Broken {
 }
 
 impl Broken {
-    /// Reads all records of a backup that may have collections. Those that had expired at its time do not
+    /// Reads all records of a backup. Those that had expired at its time do not
     /// count: no restore writes them. Blocks.
     pub(super) fn find(records: &dyn Records, description: &Description) -> anyhow::Result<Self> {
         let mut broken = Self::default();
-        for partition in all_partitions().filter(|_| description.may_have_types()) {
+        for partition in all_partitions() {
             let mut outline = Outline::default();
             for page in records.pages(partition) {
                 let is_present = |record: &&Record| record.is_present(description.time_ms());

@@ -130,18 +130,12 @@ impl Sink {
     pub(super) fn finish(&self) -> anyhow::Result<(Contents, Chain)> {
         let mut sent = self.0.sent.lock();
         self.send_all(&mut sent)?;
-        let mut contents = Contents {
-            partitions: Vec::new(),
-            keys: 0,
-            bytes: 0,
-            by_database: Default::default(),
-            has_types: false,
-        };
+        let mut contents =
+            Contents { partitions: Vec::new(), keys: 0, bytes: 0, by_database: Default::default() };
         for index in &self.0.indexes {
             let index = index.lock();
             contents.partitions.push(PartitionState { version: index.highest_version, digest: index.digest });
             (contents.keys, contents.bytes) = (contents.keys + index.keys, contents.bytes + index.bytes);
-            contents.has_types |= index.has_types;
             for (stored, keys) in &index.by_database {
                 *contents.by_database.entry(*stored).or_default() += keys;
             }
@@ -151,7 +145,8 @@ impl Sink {
 
     /// Reads a finished chain back, and returns its collections that lack a page.
     pub(super) fn broken(&self, chain: &Chain, description: &Description) -> anyhow::Result<Broken> {
-        if !description.may_have_types() {
+        // Strings need no download.
+        if !self.0.indexes.iter().any(|index| index.lock().has_types) {
             return Ok(Broken::default());
         }
         let objects = Objects::open(&self.0.bucket, chain.objects(), Budget::default())?;
