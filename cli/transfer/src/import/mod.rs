@@ -21,7 +21,6 @@ mod memcached;
 mod other_types;
 mod rdb;
 mod replay;
-mod scratch;
 mod server;
 mod shards;
 mod spill;

@@ -15,7 +15,7 @@ use caskade_kv::collection::{Head, Pointer, Source};
 use caskade_kv::{Failure, Stop};
 use parking_lot::Mutex;
 
-use super::scratch::{Extent, Scratch};
+use crate::scratch::{Extent, Scratch};
 
 #[derive(Default)]
 struct Pages {

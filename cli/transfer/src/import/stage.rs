@@ -18,9 +18,9 @@ use caskade_kv::paged;
 use super::account::{Account, LONG_VALUE, Name, PRODUCERS, Why, name_of, record};
 use super::build::Built;
 use super::cluster::VALUE_BYTES_MAX;
-use super::scratch::{Extent, Scratch};
 use super::spill::Spill;
 use crate::follow::changes::{Changes, narrowed};
+use crate::scratch::{Extent, Scratch};
 
 /// Bytes of changed strings in memory, besides the latest one.
 const HELD_BYTES_MAX: usize = 256 << 20;

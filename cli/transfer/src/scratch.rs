@@ -16,15 +16,15 @@ const GRAIN_BYTES: u64 = 8;
 
 /// The place of some bytes in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Extent {
-    pub(super) offset: u64,
-    pub(super) len: u64,
+pub(crate) struct Extent {
+    pub(crate) offset: u64,
+    pub(crate) len: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Scratch {
+pub(crate) struct Scratch {
     /// The directory of the file; `None`: that of `TMPDIR`.
-    pub(super) directory: Option<PathBuf>,
+    pub(crate) directory: Option<PathBuf>,
     /// `None` until the first write.
     file: Option<File>,
     file_bytes: u64,
@@ -37,19 +37,19 @@ pub(super) struct Scratch {
 }
 
 impl Scratch {
-    pub(super) fn new(directory: Option<&Path>) -> Self {
+    pub(crate) fn new(directory: Option<&Path>) -> Self {
         Self { directory: directory.map(Path::to_owned), ..Self::default() }
     }
 
     /// Stores bytes, and returns their place.
-    pub(super) fn put(&mut self, bytes: &[u8]) -> io::Result<Extent> {
+    pub(crate) fn put(&mut self, bytes: &[u8]) -> io::Result<Extent> {
         let len = bytes.len() as u64;
         let offset = self.allocate(len.next_multiple_of(GRAIN_BYTES));
         self.write(offset, bytes).map_err(|error| self.explain(&error))?;
         Ok(Extent { offset, len })
     }
 
-    pub(super) fn read(&self, Extent { offset, len }: Extent) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, Extent { offset, len }: Extent) -> io::Result<Vec<u8>> {
         if let Some(at) = offset.checked_sub(self.file_bytes) {
             return Ok(self.tail[at as usize..][..len as usize].to_vec());
         }
@@ -59,7 +59,7 @@ impl Scratch {
     }
 
     /// Makes the space of an extent available again.
-    pub(super) fn free(&mut self, Extent { mut offset, len }: Extent) {
+    pub(crate) fn free(&mut self, Extent { mut offset, len }: Extent) {
         let mut end = offset + len.next_multiple_of(GRAIN_BYTES);
         end += self.take_gap(end);
         if let Some((&before, &len)) = self.gaps.range(..offset).next_back()
@@ -71,7 +71,7 @@ impl Scratch {
     }
 
     /// Returns the size of the file, with its gaps.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.file_bytes + self.tail.len() as u64
     }
 
