@@ -54,11 +54,8 @@ const HTTP_PORT_OFFSET: u16 = 8;
 
 /// Returns a word that a shell passes on unchanged.
 pub fn quoted(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.:@/,=".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
+    // No word of a shell can hold a zero byte.
+    shlex::try_quote(word).map_or_else(|_| format!("{word:?}"), Into::into)
 }
 
 /// Returns the word by which a command names a member.

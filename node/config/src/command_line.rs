@@ -82,10 +82,8 @@ fn flag(name: &str, value: &[u8], shape: Shape) -> String {
 
 /// Returns the bytes as one word of a shell, without a character that controls a terminal.
 fn quoted(word: &[u8]) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@+".contains(c);
     match std::str::from_utf8(word) {
-        Ok(text) if !text.is_empty() && text.chars().all(is_plain) => text.to_owned(),
-        Ok(text) if !text.contains(is_unprintable) => format!("'{}'", text.replace('\'', r"'\''")),
+        Ok(text) if !text.contains(is_unprintable) => caskade_api::advice::quoted(text),
         _ => format!("$'{}'", word.escape_ascii()),
     }
 }
@@ -100,7 +98,7 @@ mod tests {
             (&b"127.0.0.1:7901"[..], "127.0.0.1:7901"),
             (b"", "''"),
             (b"[::1]:7901", "'[::1]:7901'"),
-            (b"Ann's $HOME", r"'Ann'\''s $HOME'"),
+            (b"Ann's $HOME", r#""Ann's "'$HOME'"#),
             (b"a'\n\x1b\xff", r"$'a\'\n\x1b\xff'"),
         ] {
             assert_eq!(quoted(word), shown);

@@ -1,5 +1,6 @@
 //! Syntax of sizes, rates and times on the command line.
 
+use jiff::{Span, SpanRelativeTo};
 use std::path::PathBuf;
 
 use caskade_api::read_size;
@@ -94,17 +95,11 @@ pub fn parse_throttle(text: &str) -> Result<Throttle, String> {
 /// Parses a time and returns it in milliseconds, never 0. A number without a unit is seconds.
 pub fn parse_ttl(text: &str) -> Result<u64, String> {
     let wrong = || format!("'{text}' is not a time; write 30 (seconds), 500ms, 30s, 5m, 2h or 1d");
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit_ms: u64 = match text.get(digits.len()..) {
-        Some("ms") => 1,
-        Some("" | "s") => 1000,
-        Some("m") => 60_000,
-        Some("h") => 3_600_000,
-        Some("d") => 86_400_000,
-        _ => return Err(wrong()),
-    };
-    let ms = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms));
-    ms.filter(|ms| (1..=i64::MAX as u64 / 2).contains(ms)).ok_or_else(wrong)
+    // With this unit a time of day, such as 12:30:00, is no duration either.
+    let unit = if text.ends_with(|c: char| c.is_ascii_digit()) { "s" } else { "" };
+    let span: Span = format!("{text}{unit}").parse().map_err(|_| wrong())?;
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| wrong())?;
+    u64::try_from(duration.as_millis()).ok().filter(|ms| *ms > 0).ok_or_else(wrong)
 }
 
 #[cfg(test)]
@@ -124,12 +119,17 @@ mod tests {
 
     #[test]
     fn times_have_units_and_seconds_without_one() {
-        for (text, ms) in
-            [("30", 30_000), ("500ms", 500), ("5m", 300_000), ("2h", 7_200_000), ("1d", 86_400_000)]
-        {
+        for (text, ms) in [
+            ("30", 30_000),
+            ("500ms", 500),
+            ("5m", 300_000),
+            ("2h", 7_200_000),
+            ("1d", 86_400_000),
+            ("1h30m", 5_400_000),
+        ] {
             assert_eq!(parse_ttl(text), Ok(ms), "{text}");
         }
-        for text in ["", "0", "s", "-1", "1w", "1.5h", "99999999999999999999", "1 s"] {
+        for text in ["", "0", "s", "-1", "1mo", "12:30:00", "5m ago", "99999999999999999999"] {
             assert!(parse_ttl(text).is_err(), "{text}");
         }
     }

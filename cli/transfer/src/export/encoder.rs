@@ -268,9 +268,10 @@ impl Encoder {
             self.guarded_cells += 1;
             field.push(b'\'');
         }
-        for byte in bytes {
-            field.extend(std::iter::repeat_n(*byte, 1 + usize::from(*byte == b'"')));
-        }
+        let start = field.len();
+        field.resize(start + 2 * bytes.len(), 0);
+        let (.., written) = csv_core::quote(bytes, &mut field[start..], b'"', b'"', true);
+        field.truncate(start + written);
         field.push(b'"');
         field
     }

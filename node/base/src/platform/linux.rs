@@ -34,7 +34,8 @@ pub(crate) fn memory_bytes() -> Option<(u64, u64)> {
     memory_in(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
-/// Does the same with the text of a file `status` (proc_pid_status(5)).
+/// Does the same with the text of a file `status` (proc_pid_status(5)). The crate procfs rejects the whole
+/// file if it lacks one of many other lines.
 fn memory_in(status: &str) -> Option<(u64, u64)> {
     let bytes = |name: &str| {
         let figure = status.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"))?;
@@ -47,16 +48,12 @@ fn memory_in(status: &str) -> Option<(u64, u64)> {
 
 /// Returns the CPU time in the process's own code, that in the system, and its start since 1970; 0: unknown.
 pub(crate) fn process_times_s() -> (f64, f64, f64) {
-    let ticks = rustix::param::clock_ticks_per_second() as f64;
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let stat = read("/proc/self/stat");
-    // The second field is the name of the program, in parentheses, and may contain blanks (proc_pid_stat(5)).
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let field =
-        |number: usize| -> f64 { fields.get(number - 3).and_then(|field| field.parse().ok()).unwrap_or(0.0) };
-    let booted = read("/proc/stat");
-    let booted = booted.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok());
-    (field(14) / ticks, field(15) / ticks, booted.map_or(0.0, |booted| booted + field(22) / ticks))
+    let Ok(stat) = procfs::process::Process::myself().and_then(|process| process.stat()) else {
+        return (0.0, 0.0, 0.0);
+    };
+    let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
+    let started = procfs::boot_time_secs().map_or(0.0, |booted| booted as f64 + seconds(stat.starttime));
+    (seconds(stat.utime), seconds(stat.stime), started)
 }
 
 /// Returns the number up to which this process may raise its limit of open files.

@@ -251,7 +251,7 @@ fn has_keys(profile: &Profile) -> bool {
 /// Returns the refusal of a setting that needs a person, with the way by which AWS's own program serves it.
 fn unusable(profile: &Profile, setting: &str) -> String {
     let name = profile.name();
-    let word = shlex::try_quote(name).unwrap_or(name.into());
+    let word = caskade_api::advice::quoted(name);
     format!(
         "the profile {name} has {setting}, which caskctl cannot use; nothing was sent; set AWS_PROFILE to a \
          new profile with the line: credential_process = aws configure export-credentials --profile {word} \

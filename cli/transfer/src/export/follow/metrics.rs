@@ -12,6 +12,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
@@ -78,25 +82,30 @@ pub(super) async fn serve(addr: SocketAddr, health: Arc<Health>) -> anyhow::Resu
 }
 
 fn page(health: &Health, started_ms: u64) -> String {
-    let metric = |name: &str, kind: &str, help: &str, value: String| {
-        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
-    };
-    let seconds = |ms: u64| format!("{:.3}", ms as f64 / 1000.0);
+    let seconds = |ms: u64| ms as f64 / 1000.0;
     let is_in_doubt = health.is_in_doubt.load(Ordering::SeqCst);
     let snapshot_ms = health.snapshot_ms.load(Ordering::SeqCst);
     let age = match snapshot_ms {
         0 => seconds(now_ms().saturating_sub(started_ms)),
-        _ if is_in_doubt => "+Inf".to_owned(),
+        _ if is_in_doubt => f64::INFINITY,
         _ => seconds(now_ms().saturating_sub(snapshot_ms)),
     };
     let of_age = "Age of the last snapshot that the target has got completely. Without one, of this process. \
-        Infinite while the target is known or suspected to differ from it.";
-    let of_time = "Time of that snapshot, in seconds since 1970. 0: the target has none yet.";
-    let of_repairs = "Keys that had changed in the target, and were written again. Since start.";
-    let repaired = health.repaired_keys.load(Ordering::SeqCst).to_string();
-    metric("caskctl_standby_age_seconds", "gauge", of_age, age)
-        + &metric("caskctl_standby_snapshot_timestamp_seconds", "gauge", of_time, seconds(snapshot_ms))
-        + &metric("caskctl_standby_repaired_keys_total", "counter", of_repairs, repaired)
+        Infinite while the target is known or suspected to differ from it";
+    let of_time = "Time of that snapshot, in seconds since 1970. 0: the target has none yet";
+    let of_repairs = "Keys that had changed in the target, and were written again. Since start";
+    let mut registry = Registry::with_prefix("caskctl_standby");
+    registry.register("age_seconds", of_age, ConstGauge::new(age));
+    registry.register("snapshot_timestamp_seconds", of_time, ConstGauge::new(seconds(snapshot_ms)));
+    registry.register(
+        "repaired_keys",
+        of_repairs,
+        ConstCounter::new(health.repaired_keys.load(Ordering::SeqCst)),
+    );
+    let mut page = String::new();
+    // A string takes any text.
+    let _ = prometheus_text::encode(&mut page, &registry);
+    page
 }
 
 /// Answers one request. An idle connection must not keep one of the few permits.
@@ -117,7 +126,7 @@ fn answer<B>(request: &Request<B>, page: &str) -> Response<String> {
         if is_known { (StatusCode::OK, page) } else { (StatusCode::NOT_FOUND, "use GET /metrics\n") };
     let mut response = Response::new(body.to_owned());
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; version=0.0.4"));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(prometheus_text::CONTENT_TYPE));
     response
 }
 
