@@ -187,6 +187,18 @@ fn credentials_are_those_of_the_first_source_and_are_renewed() {
 }
 
 #[test]
+fn profile_with_the_virtual_style_names_the_bucket_in_the_host() {
+    with_store(async |scene| {
+        let config = "[default]\ns3 =\n  max_queue_size = 9\n  addressing_style = virtual\n";
+        fs::write(scene.store.home().join("config"), config)?;
+        // Nothing listens there, so the error shows the URL.
+        let mut command = scene.command("list URL")?;
+        command.env("AWS_ENDPOINT_URL", "http://localhost:1").env("AWS_MAX_ATTEMPTS", "1");
+        refused(command, "http://backups.localhost:1").await
+    });
+}
+
+#[test]
 fn profile_gives_its_identity_in_each_form_that_the_tools_of_aws_read() {
     const KEYS: &str = "aws_access_key_id = mine\naws_secret_access_key = s\n";
     with_store(async |scene| {

@@ -1,10 +1,11 @@
 //! The address of a bucket and the limits of its requests, from the variables and profiles of AWS's tools.
 
 use std::fs;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, bail, ensure};
 use futures::executor::block_on;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqsign_aws_v4::{Profile, SharedConfig};
@@ -61,8 +62,9 @@ impl Settings {
         let region = profile.region().unwrap_or("us-east-1").to_owned();
         let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].iter().find_map(|it| context.env_var(it));
         let endpoint = endpoint.or_else(|| endpoint_of_service(context, &profile));
+        let style = profile.get("s3").and_then(|block| value_in(block.lines(), "addressing_style"));
         Ok(Self {
-            root: root(endpoint.as_deref().or(profile.endpoint_url()), &region, bucket)?,
+            root: root(endpoint.as_deref().or(profile.endpoint_url()), &region, bucket, style.as_deref())?,
             region,
             stall: stall_ms.map_or(STALL_MAX, |ms| Duration::from_millis(ms.into())),
             tries: number("AWS_MAX_ATTEMPTS", setting("max_attempts"))?.unwrap_or(TRIES_MAX),
@@ -117,30 +119,46 @@ fn endpoint_of_service(context: &Context, profile: &Profile) -> Option<String> {
     let path = context.env_var("AWS_CONFIG_FILE").unwrap_or_else(|| "~/.aws/config".to_owned());
     let text = block_on(context.file_read_as_string(&context.expand_home_dir(&path)?)).ok()?;
     let section = text.lines().skip_while(|line| line.trim() != head).skip(1);
-    let pairs = section.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
-    let below = pairs.skip_while(|(name, _)| name.trim_end() != "s3").skip(1);
-    let mut indented = below.take_while(|(name, _)| name.starts_with([' ', '\t']));
-    indented.find(|(name, _)| name.trim() == "endpoint_url").map(|(_, url)| url.trim().to_owned())
+    let section = section.take_while(|line| !line.starts_with('['));
+    let below = section.skip_while(|line| line.split('=').next().map(str::trim_end) != Some("s3")).skip(1);
+    value_in(below.take_while(|line| !line.contains('=') || line.starts_with([' ', '\t'])), "endpoint_url")
 }
 
-/// Returns the URL of a bucket: at this endpoint, or at Amazon's for the region.
-fn root(endpoint: Option<&str>, region: &str, bucket: &str) -> anyhow::Result<String> {
+/// Returns the value of a setting in the indented lines below `s3 =`.
+fn value_in<'a>(lines: impl Iterator<Item = &'a str>, name: &str) -> Option<String> {
+    let mut pairs = lines.filter_map(|line| line.split_once('='));
+    pairs.find(|(found, _)| found.trim() == name).map(|(_, value)| value.trim().to_owned())
+}
+
+/// Returns the URL of a bucket: at this endpoint, or at Amazon's for the region. `style` is the
+/// `addressing_style` of the profile.
+fn root(endpoint: Option<&str>, region: &str, bucket: &str, style: Option<&str>) -> anyhow::Result<String> {
     let is_label = |text: &str| {
         !text.is_empty() && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
     };
-    if let Some(endpoint) = endpoint {
-        let is_url = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
-        if !endpoint.parse().is_ok_and(is_url) {
-            return Err(anyhow!("AWS_ENDPOINT_URL is {endpoint}; write a URL such as http://storage:9000"));
-        }
-        return Ok(format!("{}/{}", endpoint.trim_end_matches('/'), encoded(bucket)));
-    }
-    ensure!(is_label(region), "AWS_REGION is {region}; write a region such as eu-central-1");
-    let host = format!("s3.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" });
-    // Amazon's certificate covers one label before the host, so a name with dots stands in the path.
-    Ok(match is_label(bucket) {
-        true => format!("https://{bucket}.{host}"),
-        false => format!("https://{host}/{}", encoded(bucket)),
+    let prefers_host = match style.unwrap_or("auto") {
+        "auto" => endpoint.is_none(),
+        "virtual" => true,
+        "path" => false,
+        other => bail!("addressing_style is {other} in the profile of AWS; write virtual, path or auto"),
+    };
+    ensure!(
+        endpoint.is_some() || is_label(region),
+        "AWS_REGION is {region}; write a region such as eu-central-1"
+    );
+    let amazon =
+        format!("https://s3.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" });
+    let endpoint = endpoint.unwrap_or(&amazon);
+    let is_url = |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
+    let Some(uri) = endpoint.parse().ok().filter(is_url) else {
+        bail!("AWS_ENDPOINT_URL is {endpoint}; write a URL such as http://storage:9000");
+    };
+    let is_address = uri.host().is_some_and(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok());
+    let endpoint = endpoint.trim_end_matches('/');
+    // A certificate covers one label before the host, so a name with dots stands in the path.
+    Ok(match prefers_host && is_label(bucket) && !is_address {
+        true => endpoint.replacen("://", &format!("://{bucket}."), 1),
+        false => format!("{endpoint}/{}", encoded(bucket)),
     })
 }
 
@@ -157,9 +175,23 @@ mod tests {
             (None, "cn-north-1", "backups", "https://backups.s3.cn-north-1.amazonaws.com.cn"),
             (Some("http://storage:9000/s3/"), "any", "backups", "http://storage:9000/s3/backups"),
         ] {
-            assert_eq!(root(endpoint, region, bucket).unwrap(), expected);
+            assert_eq!(root(endpoint, region, bucket, None).unwrap(), expected);
         }
-        assert!(root(Some("storage:9000"), "any", "backups").is_err());
-        assert!(root(None, "example.com/", "backups").is_err());
+        assert!(root(Some("storage:9000"), "any", "backups", None).is_err());
+        assert!(root(None, "example.com/", "backups", None).is_err());
+    }
+
+    #[test]
+    fn addressing_style_of_the_profile_decides_where_the_bucket_stands() {
+        for (endpoint, style, expected) in [
+            (Some("https://oss.example:9000/"), "virtual", "https://backups.oss.example:9000"),
+            (Some("https://oss.example"), "auto", "https://oss.example/backups"),
+            (Some("http://127.0.0.1:9000"), "virtual", "http://127.0.0.1:9000/backups"),
+            (Some("http://[::1]:9000"), "virtual", "http://[::1]:9000/backups"),
+            (None, "path", "https://s3.eu-west-1.amazonaws.com/backups"),
+        ] {
+            assert_eq!(root(endpoint, "eu-west-1", "backups", Some(style)).unwrap(), expected);
+        }
+        assert!(root(None, "eu-west-1", "backups", Some("virtual-hosted")).is_err());
     }
 }
