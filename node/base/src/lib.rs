@@ -16,5 +16,6 @@ pub mod mutation;
 pub mod platform;
 pub mod pool;
 pub mod reserve;
+pub mod sealed;
 pub mod supervise;
 pub mod tracking;

@@ -14,6 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use caskade_base::host::blocking;
 use caskade_base::id::NodeId;
+use caskade_base::sealed;
 use caskade_cluster::net::wire;
 use caskade_cluster::state::ClusterState;
 use caskade_cluster::state::starts::Mark;
@@ -48,25 +49,19 @@ struct Kept {
 
 impl Kept {
     fn encode(&self) -> Vec<u8> {
-        let (magic, body) = match &self.confirmed {
-            None => (MAGIC, wire::encode(self)),
-            Some(confirmed) => (MAGIC_CONFIRMED, wire::encode(&(self, confirmed))),
-        };
-        [&magic[..], &crc32fast::hash(&body).to_le_bytes(), &body].concat()
+        match &self.confirmed {
+            None => sealed::encode_crc_first(MAGIC, &wire::encode(self)),
+            Some(confirmed) => sealed::encode_crc_first(MAGIC_CONFIRMED, &wire::encode(&(self, confirmed))),
+        }
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (magic, rest) = bytes.split_first_chunk::<8>()?;
-        let (crc, body) = rest.split_first_chunk::<4>()?;
-        match *magic {
-            _ if crc32fast::hash(body) != u32::from_le_bytes(*crc) => None,
-            MAGIC => wire::decode::<Self, KEPT_BYTES_MAX>(body).ok(),
-            MAGIC_CONFIRMED => {
-                let (kept, confirmed) = wire::decode::<(Self, Confirmed), KEPT_BYTES_MAX>(body).ok()?;
-                Some(Self { confirmed: Some(confirmed), ..kept })
-            }
-            _ => None,
+        if let Some(body) = sealed::decode_crc_first(MAGIC, bytes) {
+            return wire::decode::<Self, KEPT_BYTES_MAX>(body).ok();
         }
+        let body = sealed::decode_crc_first(MAGIC_CONFIRMED, bytes)?;
+        let (kept, confirmed) = wire::decode::<(Self, Confirmed), KEPT_BYTES_MAX>(body).ok()?;
+        Some(Self { confirmed: Some(confirmed), ..kept })
     }
 }
 

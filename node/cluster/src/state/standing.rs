@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use caskade_base::id::{Epoch, NodeId, Partition, Term};
+use caskade_base::sealed;
 use caskade_engine::SyncPolicy;
 use serde::{Deserialize, Serialize};
 
@@ -71,13 +72,12 @@ impl Standing {
     pub fn encode(&self) -> Vec<u8> {
         // Lists and maps of numbers always encode.
         let body = bincode::serde::encode_to_vec(self, bincode::config::standard()).unwrap_or_default();
-        [&MAGIC[..], &crc32fast::hash(&body).to_le_bytes(), &body].concat()
+        sealed::encode_crc_first(MAGIC, &body)
     }
 
     /// Reads the entry; returns `None` if it is damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (crc, body) = bytes.strip_prefix(&MAGIC)?.split_first_chunk::<4>()?;
-        let body = Some(body).filter(|body| crc32fast::hash(body) == u32::from_le_bytes(*crc))?;
+        let body = sealed::decode_crc_first(MAGIC, bytes)?;
         let config = bincode::config::standard().with_limit::<STANDING_BYTES_MAX>();
         bincode::serde::decode_from_slice(body, config).ok().map(|(standing, _)| standing)
     }

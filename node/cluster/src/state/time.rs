@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caskade_api::CLOCK_OFFSET_MS_MAX;
 use caskade_base::id::NodeId;
+use caskade_base::sealed;
 use serde::{Deserialize, Serialize};
 
 /// Maximal rate at which the coordinator steers cluster time towards the wall clocks, in millionths.
@@ -84,25 +85,13 @@ impl TimeRecord {
     /// Returns the bytes of the file.
     pub fn encode(&self) -> Vec<u8> {
         let Self { boot, monotonic_ms, wall_ms, time_us, error_us, bound_us } = *self;
-        let mut bytes = MAGIC.to_vec();
-        for number in [boot, monotonic_ms, wall_ms, time_us, error_us, bound_us] {
-            bytes.extend_from_slice(&number.to_le_bytes());
-        }
-        let crc = crc32fast::hash(&bytes);
-        bytes.extend_from_slice(&crc.to_le_bytes());
-        bytes
+        sealed::encode_numbers(MAGIC, [boot, monotonic_ms, wall_ms, time_us, error_us, bound_us])
     }
 
     /// Decodes the file; returns `None` if it is damaged or of another format.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (bytes, crc) = bytes.split_last_chunk::<4>()?;
-        if crc32fast::hash(bytes) != u32::from_le_bytes(*crc) {
-            return None;
-        }
-        let numbers = bytes.strip_prefix(&MAGIC)?.as_chunks::<8>();
-        let (&[boot, monotonic_ms, wall_ms, time_us, error_us, bound_us], []) = numbers else { return None };
         let [boot, monotonic_ms, wall_ms, time_us, error_us, bound_us] =
-            [boot, monotonic_ms, wall_ms, time_us, error_us, bound_us].map(u64::from_le_bytes);
+            sealed::decode_numbers(MAGIC, bytes, 6)?.try_into().ok()?;
         Some(Self { boot, monotonic_ms, wall_ms, time_us, error_us, bound_us })
     }
 }

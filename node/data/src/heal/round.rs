@@ -16,9 +16,8 @@ use std::collections::BTreeMap;
 
 use caskade_api::backlog::Backlog;
 use caskade_base::mutation::{Mutation, planted};
+use caskade_base::sealed;
 use caskade_engine::replicated::backlog::FileBytes;
-
-use crate::shared::numbers;
 
 const MAGIC: [u8; 8] = *b"CASKSCR1";
 /// Bytes of the magic and the checksum.
@@ -82,12 +81,12 @@ impl Round {
             [self.now_ms, self.began_ms, self.next_ms.unwrap_or(u64::MAX), self.sealed_ms, self.bytes];
         let place = self.place.map_or([0; 3], |place| [place.file.id, place.file.bytes, place.offset]);
         let files = self.files.iter().flat_map(|(id, known)| [*id, known.verified_ms]);
-        numbers::encode(MAGIC, times.into_iter().chain(place).chain(files))
+        sealed::encode_numbers(MAGIC, times.into_iter().chain(place).chain(files))
     }
 
     /// Returns the progress that was encoded; `None` for any other bytes.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let numbers = numbers::decode(MAGIC, bytes, bytes.len().checked_sub(FRAME_BYTES)? / 8)?;
+        let numbers = sealed::decode_numbers(MAGIC, bytes, bytes.len().checked_sub(FRAME_BYTES)? / 8)?;
         let (&[now_ms, began_ms, next_ms, sealed_ms, bytes, id, length, offset], files) =
             numbers.split_first_chunk()?;
         let known = |&[id, verified_ms]: &[u64; 2]| (id, Known { bytes: 0, verified_ms });

@@ -21,6 +21,7 @@ use caskade_base::host::blocking;
 use caskade_base::id::{Epoch, NodeId, Partition};
 use caskade_base::mutation::{Mutation, planted};
 use caskade_base::pool::{READ_COPIES, Share};
+use caskade_base::sealed;
 use caskade_cluster::state::events::Severity;
 use caskade_cluster::state::{ClusterState, Replica, ReplicaRole};
 use caskade_engine::history::HistoryLimits;
@@ -37,7 +38,7 @@ use self::returned::{Returned, as_registered, registration_between};
 use super::shared::Shared;
 use crate::maintenance::survey::tree_in;
 use crate::partition::DataBug;
-use crate::shared::numbers::{self, read_metadata};
+use crate::shared::metadata::read_metadata;
 
 /// Name of the engine's metadata entry with the periods.
 const NAME: &str = "history";
@@ -139,7 +140,10 @@ fn decode(bytes: &[u8]) -> Option<Vec<Period>> {
         _ => None,
     };
     [(MAGIC, 2), (MAGIC_INHERITED, 3)].into_iter().find_map(|(magic, each)| {
-        numbers::decode(magic, bytes, each * usize::from(PARTITIONS))?.chunks(each).map(period).collect()
+        sealed::decode_numbers(magic, bytes, each * usize::from(PARTITIONS))?
+            .chunks(each)
+            .map(period)
+            .collect()
     })
 }
 
@@ -147,7 +151,7 @@ fn encode(periods: &[Period]) -> Vec<u8> {
     let has_inherited = periods.iter().any(|period| period.store_ms != 0);
     let (magic, each) = if has_inherited { (MAGIC_INHERITED, 3) } else { (MAGIC, 2) };
     let of = |period: &Period| [period.begun, period.since_ms, period.store_ms].into_iter().take(each);
-    numbers::encode(magic, periods.iter().flat_map(of))
+    sealed::encode_numbers(magic, periods.iter().flat_map(of))
 }
 
 /// Returns the limits of the history that the settings give under a committed state.

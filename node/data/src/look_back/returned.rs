@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use caskade_base::id::{Epoch, NodeId, Partition};
+use caskade_base::sealed;
 use caskade_cluster::state::{ClusterState, Replica, ReplicaRole};
 
 use super::{AT_ONCE, NOT_YET, Period};
-use crate::shared::numbers;
 
 /// Name of the engine's metadata entry with the former periods of the copies that may be promoted.
 pub(super) const NAME: &str = "history-of-bases";
@@ -60,12 +60,13 @@ impl Returned {
             Some([u64::from(*partition), begun, former.since_ms, former.store_ms, *digest, highest])
         };
         let rows = Vec::from_iter(self.periods.iter().filter_map(row).flatten());
-        (!rows.is_empty()).then(|| numbers::encode(MAGIC, rows))
+        (!rows.is_empty()).then(|| sealed::encode_numbers(MAGIC, rows))
     }
 
     /// Reads the copies that are still in the same period. A damaged entry has none.
     pub(super) fn decode(bytes: &[u8], present: &[Period]) -> Self {
-        let rows = numbers::decode(MAGIC, bytes, (bytes.len() / 8).saturating_sub(1)).unwrap_or_default();
+        let rows =
+            sealed::decode_numbers(MAGIC, bytes, (bytes.len() / 8).saturating_sub(1)).unwrap_or_default();
         let mut returned = Self::default();
         for &[partition, begun, since_ms, store_ms, digest, highest] in rows.as_chunks::<6>().0 {
             if present.get(partition as usize).is_some_and(|it| it.begun == begun && it.since_ms == NOT_YET) {

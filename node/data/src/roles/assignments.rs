@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use caskade_base::host::blocking;
 use caskade_base::id::{Epoch, Partition, Term};
 use caskade_base::mutation::{Mutation, planted};
+use caskade_base::sealed;
 use caskade_cluster::state::emptied::Emptied;
 use caskade_cluster::state::standing::Standing;
 use caskade_cluster::state::{ClusterState, Replica, ReplicaRole};
@@ -23,7 +24,7 @@ use parking_lot::Mutex;
 
 use super::follow::Roles;
 use crate::partition::{Assignment, term_of, version};
-use crate::shared::numbers;
+use crate::shared::metadata::read_metadata;
 
 /// Name of the engine's metadata entry with the epochs.
 const NAME: &str = "assignments";
@@ -42,8 +43,8 @@ impl Assignments {
     /// Loads the epochs that were written last. If they cannot be read, no data belong to any assignment:
     /// copies that are not in-sync start empty, which is always safe.
     pub(super) fn load(engine: &Store) -> Self {
-        let decode = |bytes: &[u8]| numbers::decode(MAGIC, bytes, PARTITIONS.into());
-        let epochs = numbers::read_metadata(engine, NAME, decode).unwrap_or_else(|error| {
+        let decode = |bytes: &[u8]| sealed::decode_numbers(MAGIC, bytes, PARTITIONS.into());
+        let epochs = read_metadata(engine, NAME, decode).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the assignments of this node's data; copies that are not \
                 in-sync start empty");
             None
@@ -68,7 +69,7 @@ impl News {
         if !self.empty.is_empty() {
             engine.drop_partitions(&self.empty)?;
         }
-        Ok(engine.write_metadata(NAME, &numbers::encode(MAGIC, self.epochs.iter().copied()))?)
+        Ok(engine.write_metadata(NAME, &sealed::encode_numbers(MAGIC, self.epochs.iter().copied()))?)
     }
 }
 

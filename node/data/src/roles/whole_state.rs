@@ -6,6 +6,7 @@
 
 use caskade_base::host::blocking;
 use caskade_base::id::Partition;
+use caskade_base::sealed;
 use caskade_cluster::state::ClusterState;
 use caskade_cluster::state::absence::Absences;
 use caskade_engine::replicated::Store;
@@ -31,8 +32,8 @@ pub(super) struct WholeStates(Mutex<Vec<WholeState>>);
 impl WholeStates {
     /// Loads the note. Without one, each copy that was in-sync counts as whole in its present state. Blocks.
     pub(super) fn load(engine: &Store) -> Self {
-        let decode = |bytes: &[u8]| numbers::decode(MAGIC, bytes, PARTITIONS.into());
-        let numbers = numbers::read_metadata(engine, NAME, decode).unwrap_or_else(|error| {
+        let decode = |bytes: &[u8]| sealed::decode_numbers(MAGIC, bytes, PARTITIONS.into());
+        let numbers = read_metadata(engine, NAME, decode).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the last whole states of this node's copies");
             None
         });
@@ -76,7 +77,7 @@ impl WholeStates {
                 WholeState::Never => NEVER,
                 WholeState::UpTo(version) => version.0,
             };
-            let bytes = numbers::encode(MAGIC, next.iter().map(number));
+            let bytes = sealed::encode_numbers(MAGIC, next.iter().map(number));
             if let Err(error) = blocking(|| engine.write_metadata(NAME, &bytes)) {
                 tracing::warn!(%error, "cannot update `store/{NAME}.kept`; no data was changed");
             }

@@ -10,7 +10,7 @@ use caskade_kv::{Correction, Failure};
 use parking_lot::Mutex;
 
 use super::Shared;
-use super::numbers::read_metadata;
+use super::metadata::read_metadata;
 use crate::partition::DataBug;
 
 /// Name of the engine's metadata entry with the record.

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use caskade_base::host::blocking;
 use caskade_base::id::{NodeId, Partition, Term};
 use caskade_base::mutation::{Mutation, planted};
+use caskade_base::sealed;
 use caskade_cluster::state::events::Severity;
 use caskade_cluster::state::{ClusterState, ReplicaRole};
 use caskade_engine::Recovery;
@@ -75,24 +76,18 @@ impl DamageFound {
     }
 
     fn encode(&self, below: &[u64]) -> Vec<u8> {
-        let mut bytes = MAGIC.to_vec();
-        bytes.extend_from_slice(&(self.places.len() as u32).to_le_bytes());
+        let mut bytes = (self.places.len() as u32).to_le_bytes().to_vec();
         for (file, offset, len) in &self.places {
             [file, offset, len].iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
         }
         below.iter().for_each(|below| bytes.extend_from_slice(&below.to_le_bytes()));
-        let crc = crc32fast::hash(&bytes);
-        bytes.extend_from_slice(&crc.to_le_bytes());
-        bytes
+        sealed::encode(MAGIC, &bytes)
     }
 
     /// Reads the kept file; returns the bound of each partition. `None` if the file is not valid, or this
     /// damage has a place that the file does not have.
     fn known(&self, kept: &[u8]) -> Option<Vec<u64>> {
-        let (bytes, crc) = kept.split_last_chunk::<4>()?;
-        let rest =
-            bytes.strip_prefix(&MAGIC).filter(|_| crc32fast::hash(bytes) == u32::from_le_bytes(*crc))?;
-        let (count, rest) = rest.split_first_chunk::<4>()?;
+        let (count, rest) = sealed::decode(MAGIC, kept)?.split_first_chunk::<4>()?;
         let (numbers, []) = rest.as_chunks() else { return None };
         let numbers = Vec::from_iter(numbers.iter().copied().map(u64::from_le_bytes));
         let places = (u32::from_le_bytes(*count) as usize).checked_mul(3)?;

@@ -15,8 +15,8 @@ mod in_flight;
 mod lease;
 mod limits;
 mod memory;
+pub(crate) mod metadata;
 mod notices;
-pub(crate) mod numbers;
 mod pause;
 mod probation;
 mod progress;
@@ -83,7 +83,7 @@ use caskade_cluster::state::{Change, ClusterState};
 use caskade_kv::Functions;
 use caskade_kv::collection::InnerPages;
 
-use self::numbers::read_metadata;
+use self::metadata::read_metadata;
 use crate::partition::{SEQUENCE_MAX, version};
 use crate::subscribers::listeners::Listeners;
 use crate::subscribers::notify::Notifications;
