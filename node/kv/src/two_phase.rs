@@ -40,17 +40,8 @@ impl Share {
 /// A message to one partition. `Partition` numbers are those of [`caskade_engine::slots`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TwoPhase {
-    /// Locks these keys against writes, and reads them. Answers [`Outcome::Transaction`] with an
-    /// [`Outcome::Entry`] for each, or [`Outcome::Unmet`] if another transaction has locked one. A primary
-    /// that gives writes their time in the history adds the earliest one, as an [`Outcome::Integer`].
-    Lock {
-        /// The keys.
-        keys: Vec<Bytes>,
-        /// Whether to wait until other transactions have unlocked the keys.
-        waits: bool,
-        /// Upper bound of the bytes of the values.
-        bytes_max: u64,
-    },
+    /// No node sends it. It keeps the numbers of the other messages.
+    Retired,
     /// Makes a share durable without applying it. From now on the keys are hidden from reads, too. Answers
     /// [`Outcome::Changed`], or [`Outcome::Unmet`] if the keys are no longer locked.
     Prepare {
@@ -85,7 +76,7 @@ pub enum TwoPhase {
     },
     /// Drops the decider's note, because all other partitions have applied their shares.
     Forget,
-    /// [`TwoPhase::Prepare`] of a transaction that has one time in the history of all partitions. Protocol 2.
+    /// [`TwoPhase::Prepare`] of a transaction that has one time in the history of all partitions.
     PrepareAt {
         /// The partition whose write commits the transaction.
         decider: u16,
@@ -96,7 +87,7 @@ pub enum TwoPhase {
         /// Cluster time, in milliseconds since 1970.
         time_ms: u64,
     },
-    /// [`TwoPhase::Commit`] of such a transaction. Protocol 2.
+    /// [`TwoPhase::Commit`] of such a transaction.
     CommitAt {
         /// The other partitions.
         participants: Vec<u16>,
@@ -106,7 +97,7 @@ pub enum TwoPhase {
         time_ms: u64,
     },
     /// Renews the lock, and reads pages of a locked collection as [`PageRequest::Near`](super::PageRequest)
-    /// does. Answers [`Outcome::Pages`], or [`Outcome::Unmet`] if the keys are no longer locked. Protocol 2.
+    /// does. Answers [`Outcome::Pages`], or [`Outcome::Unmet`] if the keys are no longer locked.
     Fetch {
         /// Key of the collection and key of the page; `None`: the message only renews the lock.
         wanted: Option<(Bytes, Bytes)>,
@@ -115,9 +106,12 @@ pub enum TwoPhase {
         /// Time for which the keys stay locked, if the primary allows that much.
         hold_ms: u64,
     },
-    /// A [`TwoPhase::Lock`] that does not wait for pending writes, because its transaction's next message
-    /// does. Adds their pages to the answer, as an [`Outcome::Pages`], and the partition's newest version, as
-    /// an [`Outcome::Set`]. Protocol 3, like all that follow.
+    /// Locks these keys against writes, and reads them. Answers [`Outcome::Transaction`] with an
+    /// [`Outcome::Entry`] for each, or [`Outcome::Unmet`] if another transaction has locked one. A primary
+    /// that gives writes their time in the history adds the earliest one, as an [`Outcome::Integer`].
+    ///
+    /// It does not wait for pending writes, because its transaction's next message does. Adds their pages to
+    /// the answer, as an [`Outcome::Pages`], and the partition's newest version, as an [`Outcome::Set`].
     #[doc(hidden)]
     Acquire {
         keys: Vec<Bytes>,
@@ -125,7 +119,9 @@ pub enum TwoPhase {
         /// Then those of the keys that it deletes, each plus [`TwoPhase::DELETED`]. Their values may show as
         /// empty.
         blind: Vec<u32>,
+        /// Whether to wait until other transactions have unlocked the keys.
         waits: bool,
+        /// Upper bound of the bytes of the values.
         bytes_max: u64,
     },
     /// Prepares a share for a parallel commit. Only the decider gets the other `participants`. Answers an
@@ -199,23 +195,23 @@ impl TwoPhase {
     /// Returns whether it asks for locks.
     #[doc(hidden)]
     pub fn locks(&self) -> bool {
-        matches!(self, Self::Lock { .. } | Self::Acquire { .. } | Self::Hide { .. })
+        matches!(self, Self::Acquire { .. } | Self::Hide { .. })
     }
 
     /// Returns the bytes of its keys and values.
     pub fn bytes(&self) -> u64 {
         match self {
-            Self::Lock { keys, .. }
-            | Self::Acquire { keys, .. }
-            | Self::Hide { keys, .. }
-            | Self::Resolve { keys } => keys.iter().map(|key| key.len() as u64).sum(),
+            Self::Acquire { keys, .. } | Self::Hide { keys, .. } | Self::Resolve { keys } => {
+                keys.iter().map(|key| key.len() as u64).sum()
+            }
             Self::Prepare { share, .. }
             | Self::Vote { share, .. }
             | Self::Shadow { share, .. }
             | Self::Commit { share, .. }
             | Self::PrepareAt { share, .. }
             | Self::CommitAt { share, .. } => share.bytes(),
-            Self::Finish { .. }
+            Self::Retired
+            | Self::Finish { .. }
             | Self::Forget
             | Self::Fetch { .. }
             | Self::Apply

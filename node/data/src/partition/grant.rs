@@ -47,16 +47,12 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         id: TransactionId,
         message: &TwoPhase,
     ) -> Result<Decided, Stopped<N::Damage>> {
-        let (keys, blind, waits, mut room) = match message {
-            TwoPhase::Lock { keys, waits, bytes_max } => (keys, None, *waits, *bytes_max),
-            TwoPhase::Acquire { keys, blind, waits, bytes_max }
-            | TwoPhase::Hide { keys, blind, waits, bytes_max } => {
-                (keys, Some(&blind[..]), *waits, *bytes_max)
-            }
-            _ => return Ok(Decided::unmet()),
+        let (&TwoPhase::Acquire { ref keys, ref blind, waits, bytes_max: mut room }
+        | &TwoPhase::Hide { ref keys, ref blind, waits, bytes_max: mut room }) = message
+        else {
+            return Ok(Decided::unmet());
         };
-        // Entry nodes of peer protocol 1 repeat a lock whose answer was lost, so the original may arrive at
-        // any later stage. Nobody waits for its answer.
+        // A delayed request may arrive at any later stage. Nobody waits for its answer.
         if self.locks.stage(id).is_some() && !self.locks.is_locked(id) && !planted(Mutation::LateLock) {
             return Ok(Decided::unmet());
         }
@@ -69,13 +65,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             let waits = waits || !is_full && !self.locks.may_lock_more(id, keys);
             return if waits { Err(Stopped::Locked) } else { Ok(Decided::unmet()) };
         }
-        let mut saw_pending = false;
         let mut entries = Vec::with_capacity(keys.len() + 1);
         // Events depend on the former state.
-        let unread = blind.filter(|_| !now.notified.select_any()).unwrap_or_default();
+        let unread = if now.notified.select_any() { &[][..] } else { blind };
         let is_read = |place: u32| unread.binary_search(&place).is_err();
-        let is_deleted =
-            |place: u32| blind.is_some_and(|it| it.binary_search(&(place | TwoPhase::DELETED)).is_ok());
+        let is_deleted = |place: u32| blind.binary_search(&(place | TwoPhase::DELETED)).is_ok();
         let fetched = keys.iter().zip(0..).filter(|(_, place)| is_read(*place) && !is_deleted(*place));
         let pending_bytes = |key| Some(self.newest_pending(key)?.stored_bytes());
         let needed =
@@ -87,8 +81,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         for (key, place) in keys.iter().zip(0..) {
             let found = match (is_read(place), is_deleted(place)) {
                 (false, _) => None,
-                (true, true) => self.newest_outline(node, key, &mut saw_pending)?,
-                (true, false) => self.newest_entry(node, key, &mut saw_pending)?,
+                (true, true) => self.newest_outline(node, key, &mut false)?,
+                (true, false) => self.newest_entry(node, key, &mut false)?,
             };
             let bytes = found.as_ref().map_or(0, |entry| entry.value.len() as u64);
             room = room.checked_sub(bytes).ok_or_else(|| refused(TOO_MUCH))?;
@@ -96,13 +90,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         entries.extend(self.next_time_ms(now).map(|time_ms| Ok(Outcome::Integer(time_ms.cast_signed()))));
         let hides = matches!(message, TwoPhase::Hide { .. }) && !planted(Mutation::ReadPastLock);
-        if blind.is_some() {
-            saw_pending = hides && self.follows_visible_keys(keys);
-            entries.push(Ok(Outcome::Set { version: Some(version(self.term(), self.last())), old: None }));
-            entries.extend(self.pending_pages(keys, room).map(Ok));
-            let shown_us = node.shown_time_us(now.cluster_ms);
-            entries.extend(shown_us.map(|time_us| Ok(Outcome::Integers(vec![Some(time_us.cast_signed())]))));
-        }
+        let saw_pending = hides && self.follows_visible_keys(keys);
+        entries.push(Ok(Outcome::Set { version: Some(version(self.term(), self.last())), old: None }));
+        entries.extend(self.pending_pages(keys, room).map(Ok));
+        let shown_us = node.shown_time_us(now.cluster_ms);
+        entries.extend(shown_us.map(|time_us| Ok(Outcome::Integers(vec![Some(time_us.cast_signed())]))));
         self.locks.remove(id);
         let stage = Stage::Locked { until_ms: now.now_ms + LOCK_MS, hides };
         let is_locked = |key: &&Bytes| !planted(Mutation::AbsentUnlocked) || self.is_live(node, key);

@@ -111,9 +111,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
     ) -> Result<Decided, Stopped<N::Damage>> {
         match message {
             _ if self.withholds_outcome(id, message) => Err(unconfirmed().into()),
-            TwoPhase::Lock { .. } | TwoPhase::Acquire { .. } | TwoPhase::Hide { .. } => {
-                self.lock(node, now, id, message)
-            }
+            TwoPhase::Retired => Ok(Decided::unmet()),
+            TwoPhase::Acquire { .. } | TwoPhase::Hide { .. } => self.lock(node, now, id, message),
             TwoPhase::Vote { decider, participants, share, time_ms } => {
                 self.vote((node, now), (partition, id), (*decider, participants), (share, *time_ms))
             }

@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 
 use crate::partition::DataBug;
 use crate::recovery::{RecordVersion, WholeState};
-use crate::shared::{Shared, numbers};
+use crate::shared::Shared;
+use crate::shared::metadata::read_metadata;
 
 /// Name of the engine's metadata entry.
 const NAME: &str = "whole-states";

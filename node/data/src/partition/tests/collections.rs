@@ -59,7 +59,7 @@ fn message(message: TwoPhase) -> Operation {
 }
 
 fn lock(key: Bytes) -> Operation {
-    message(TwoPhase::Lock { keys: vec![key], waits: false, bytes_max: 1 << 20 })
+    message(TwoPhase::Acquire { keys: vec![key], blind: Vec::new(), waits: false, bytes_max: 1 << 20 })
 }
 
 fn prepare() -> Operation {

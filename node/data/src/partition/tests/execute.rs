@@ -253,7 +253,7 @@ fn two_phase(name: &str, args: &mut ArgumentConsumer<'_>) -> TwoPhase {
         "finish" => TwoPhase::Finish { committed: args.next_pos() == Some("committed") },
         _ => {
             let keys = std::iter::from_fn(|| args.next_pos().map(bytes)).collect();
-            TwoPhase::Lock { keys, waits: false, bytes_max: 1024 }
+            TwoPhase::Acquire { keys, blind: Vec::new(), waits: false, bytes_max: 1024 }
         }
     }
 }

@@ -48,10 +48,7 @@ pub(super) fn transaction_of(operation: &Operation) -> Option<&Transaction> {
 /// Returns the keys that an operation on several names.
 pub(super) fn named_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
     let locked = match &operation.action {
-        Action::TwoPhase(
-            _,
-            TwoPhase::Lock { keys, .. } | TwoPhase::Acquire { keys, .. } | TwoPhase::Hide { keys, .. },
-        ) => &keys[..],
+        Action::TwoPhase(_, TwoPhase::Acquire { keys, .. } | TwoPhase::Hide { keys, .. }) => &keys[..],
         _ => &[],
     };
     transaction_of(operation).into_iter().flat_map(Transaction::keys).chain(locked)

@@ -93,9 +93,7 @@ impl Away {
     fn precedes(&self, operation: &Operation) -> bool {
         let Action::TwoPhase(
             _,
-            TwoPhase::Lock { keys, waits: true, .. }
-            | TwoPhase::Acquire { keys, waits: true, .. }
-            | TwoPhase::Hide { keys, waits: true, .. },
+            TwoPhase::Acquire { keys, waits: true, .. } | TwoPhase::Hide { keys, waits: true, .. },
         ) = &operation.action
         else {
             return false;

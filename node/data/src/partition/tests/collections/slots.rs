@@ -17,7 +17,11 @@ fn of(id: u128, step: TwoPhase) -> Operation {
 
 /// Locks the key of a transaction, and returns its vote for a value of this length.
 fn vote(node: &mut Node, id: u128, bytes: usize) -> Operation {
-    node.run(&of(id, TwoPhase::Lock { keys: vec![key(id)], waits: false, bytes_max: 1 << 20 })).unwrap();
+    node.run(&of(
+        id,
+        TwoPhase::Acquire { keys: vec![key(id)], blind: Vec::new(), waits: false, bytes_max: 1 << 20 },
+    ))
+    .unwrap();
     let effect = Effect::Write { value: vec![7; bytes].into(), user_flags: 0, expiry_ms: 0 };
     let share = Share { writes: vec![(key(id), effect)], events: Vec::new() };
     of(id, TwoPhase::Vote { decider: 9, participants: Vec::new(), share, time_ms: None })
