@@ -65,14 +65,17 @@ fn text(found: &[Finding], order: &[&NodeRow]) -> String {
     format!("no: do not restart a node now\n{}", doctor::list(found).trim_end())
 }
 
-/// Returns whether the version in use is older than that of this program, so that older nodes can join.
+/// Returns whether the version in use is that of the last release, so that its nodes can join.
 fn can_go_back(status: &Status) -> bool {
-    status.protocol < PROTOCOL_MAX
+    (PROTOCOL_MIN..PROTOCOL_MAX).contains(&status.protocol)
 }
 
 /// Returns a sentence about the return to the release before.
 fn way_back(status: &Status) -> String {
     let used = status.protocol;
+    if used < PROTOCOL_MIN {
+        return format!("there is no way back once version {VERSION} has started; make a backup first");
+    }
     if !can_go_back(status) {
         return format!("the way back is closed: version {used} of the peer protocol is in use");
     }
@@ -82,8 +85,9 @@ fn way_back(status: &Status) -> String {
         return format!("the way back closes now: all nodes announce a version above {used}");
     }
     format!(
-        "the way back is open: version {used} of the peer protocol is in use while {} announce{} no higher \
-         one. To keep it open, start the new build with --protocol-max {used}",
+        "the way back is open, to the release before {VERSION} only: version {used} of the peer protocol is \
+         in use while {} announce{} no higher one. To keep it open, start the new build with \
+         --protocol-max {used}",
         holding.join(", "),
         if holding.len() == 1 { "s" } else { "" }
     )
@@ -239,5 +243,15 @@ mod tests {
         status.protocol = PROTOCOL_MAX;
         status.partitions_moving = 7;
         assert_eq!(found(&status, &nodes, &ring), ["health"]);
+    }
+
+    #[test]
+    fn way_back_is_offered_only_with_a_setting_that_a_node_accepts() {
+        let (mut status, ..) = cluster();
+        for protocol in 1..=PROTOCOL_MAX {
+            status.protocol = protocol;
+            let is_open = (PROTOCOL_MIN..PROTOCOL_MAX).contains(&protocol);
+            assert_eq!(way_back(&status).contains("--protocol-max"), is_open, "{protocol}");
+        }
     }
 }
