@@ -374,6 +374,16 @@ fn protocol_version_is_raised_once_all_members_support_it_and_never_falls() {
 }
 
 #[test]
+fn change_that_the_last_release_cannot_decode_is_not_proposed_beside_it() {
+    let loss = Loss { partition: 0, term: 1, holder: node(1), incarnation: 1, cause: Cause::Older };
+    let changes = [Change::GiveUp(vec![loss])];
+    let check =
+        |protocol_version| ClusterState { protocol_version, ..cluster_of(1) }.check_versions(&changes);
+    assert!(check(6).is_err_and(|why| why.contains("needs version 7")));
+    assert_eq!(check(7), Ok(()));
+}
+
+#[test]
 fn replica_becomes_in_sync_only_with_equal_digests() {
     let running = joined(&cluster_of(2), 3);
     let (partition, _, replica) = running.copies_in_progress().next().unwrap();
