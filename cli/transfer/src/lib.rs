@@ -35,6 +35,7 @@ pub mod platform;
 mod read_only;
 mod rounds;
 pub mod router;
+mod scratch;
 pub mod store;
 mod sums;
 pub mod task;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::options::Index;
 use caskade_engine::replicated::{Store, digest_of};
-use caskade_engine::slots::{Partition, all_partitions, partition_of, reserved_key};
+use caskade_engine::slots::{Partition, all_partitions, partition_of};
 use caskade_engine::snapshot::restore_on;
 use caskade_engine::spaces::{Placement, Space, alarm_key, anchor_key, page_key, space_of, stored_key};
 use caskade_engine::stats::SpaceStats;

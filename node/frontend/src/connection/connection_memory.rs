@@ -1,9 +1,8 @@
 //! Memory and time limits of one connection, the same for all front ends.
 //!
 //! - Memory: a connection reserves the memory of its requests in the node's [pool](caskade_base::pool),
-//! before it
-//!   reads or starts them. Without room it waits, and its socket is not read. While others wait, a connection
-//!   that holds much is closed if its client stalls.
+//!   before it reads or starts them. Without room it waits, and its socket is not read. While others wait, a
+//!   connection that holds much is closed if its client stalls.
 //! - The setting `client_buffer_bytes`: a connection whose buffers would take those of all connections beyond
 //!   it is closed, unless it holds at most [`SMALL_BYTES`].
 //! - Time: a connection is closed if its client reads no replies for [`ClientLimits::patience`], or sends

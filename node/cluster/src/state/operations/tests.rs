@@ -7,7 +7,7 @@ use crate::state::samples::{
     after, announcement, caught_up, cluster_of, converged, copied, founded, handed_over, incarnation_of,
     joined, node, primary_ref, replica_ref, restarted, without,
 };
-use crate::state::{Verdict, ring};
+use crate::state::{Cause, Loss, Verdict, ring};
 
 fn operate(operation: AdminOperation) -> Change {
     Change::Operate { operations: vec![operation], basis: None }
