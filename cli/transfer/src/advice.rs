@@ -52,7 +52,7 @@ mod tests {
     fn flags_of_the_connection_are_repeated_without_passwords() {
         for (line, flags) in [
             ("caskctl doctor --json", ""),
-            ("caskctl --addr db1:1,db2:1 wait healthy --timeout 5 --tls", "--addr db1:1,db2:1 --tls "),
+            ("caskctl --addr db1:1,db2:1 wait healthy --timeout 5 --tls", "--addr 'db1:1,db2:1' --tls "),
             ("caskctl health --profile=prod --pass secret", "--profile prod --askpass "),
             ("caskctl --addr redis://ops:secret@db1 health", "--addr 'redis://***@db1' "),
         ] {

@@ -336,8 +336,8 @@ impl Directory {
         match read_eras_file(&*self.file_system, &self.path)? {
             Some((mut eras, bytes)) => {
                 if !Eras::has_present_format(&bytes) {
-                    // Releases that know only the older format reject the present file. They must not open the
-                    // store after the first append, because they would cut or quarantine its records.
+                    // Releases that know only the older format reject the present file. They must not open
+                    // the store after the first append, because they would cut or quarantine its records.
                     self.store_eras(&eras).map_err(|error| error.error)?;
                 }
                 if first_release::wrote(&bytes) {

@@ -33,7 +33,9 @@ fn files_of_builds_before_the_first_release_are_known_by_magic_and_checksum() {
     };
     let header = sealed(b"CASKDATA", &FileHeader { kind: FileKind::Log, id: 1, salt: SALT }.encode());
     assert_eq!(FileHeader::decode(&header), Err(Bad::Former));
-    let eras = sealed(b"CASKERAS", &Eras::new().encode());
+    let mut eras = Eras::new().encode();
+    eras[8] = 1;
+    let eras = sealed(b"CASKERAS", &eras);
     assert_eq!(Eras::decode(&eras), Err(Bad::Former));
     let marker = sealed(b"CASKSNAP", &marker::Marker::Partial.encode());
     assert_eq!(marker::Marker::decode(&marker), Err(Bad::Former));

@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn shell_words_are_quoted_where_they_must_be() {
         assert_eq!(quoted("/a/b-c_1.2:3"), "/a/b-c_1.2:3");
-        assert_eq!(quoted("it's"), r"'it'\''s'");
+        assert_eq!(quoted("it's"), r#""it's""#);
         assert_eq!(quoted(""), "''");
     }
 

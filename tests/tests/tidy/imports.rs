@@ -148,7 +148,7 @@ const MAY_IMPORT: [(&str, &[&str]); 27] = [
     ),
 ];
 /// Files at the root of the node that every folder but the pure ones may import.
-const FOUNDATION: [&str; 5] = ["id", "clock", "host", "mutation", "pool"];
+const FOUNDATION: [&str; 6] = ["id", "clock", "host", "mutation", "pool", "sealed"];
 const PURE: [&str; 3] = ["state", "partition", "recovery"];
 /// Folders and files that may import all others.
 const ASSEMBLY: [&str; 4] = ["runtime", "program", "lib", "fuzz"];

@@ -61,11 +61,11 @@ async fn transaction_keeps_no_lock_while_it_waits_for_permits() {
         }
         _ => None,
     };
-    assert!(matches!(next().await, Some(TwoPhase::Acquire { waits: true, .. })));
+    assert!(matches!(next().await, Some(TwoPhase::Hide { waits: true, .. })));
     assert!(matches!(next().await, Some(TwoPhase::Finish { committed: false })));
     assert!(next().await.is_none());
     drop(permits);
-    assert!(matches!(next().await, Some(TwoPhase::Acquire { .. })));
+    assert!(matches!(next().await, Some(TwoPhase::Hide { .. })));
 }
 
 #[tokio::test(start_paused = true)]
