@@ -41,7 +41,7 @@ pub enum Profile {
     /// One half failure that lasts: a hung disk, one or all disks slow, or silent connections.
     Half,
     /// Clients of collections, under one of the other kinds of faults, by seed. Some seeds begin with an
-    /// upgrade from peer protocol 1.
+    /// upgrade from the last release.
     Collections,
     /// The same, and a client of strings, while small keys count as large: commands take steps, and strings
     /// get pages.
@@ -56,7 +56,7 @@ pub enum Profile {
     /// A database with a limit: eviction under mixed faults, a quota, and a node that stays away.
     Caches,
     /// Busy Redis clients that check the order of pipelines and messages, on a cluster or on one node that
-    /// another joins. Some seeds upgrade from peer protocol 2 or 3, node by node.
+    /// another joins. Some seeds upgrade from the last release, node by node.
     Order,
     /// One transaction, and faults at the steps of its parallel commit.
     Votes,
