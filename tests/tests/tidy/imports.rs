@@ -39,7 +39,7 @@ const MAY_IMPORT: [(&str, &[&str]); 27] = [
     ("documents", &[]),
     ("databases", &["documents"]),
     ("tracking", &["databases"]),
-    ("state", &["databases", "documents"]),
+    ("state", &["databases", "documents", "sealed"]),
     ("platform", &[]),
     ("host", &["platform", "supervise"]),
     ("net", &["exchange", "identity", "supervise", "reserve"]),
