@@ -162,7 +162,8 @@ fn live_peer(status: &Status) -> Option<String> {
 }
 
 fn start(flags: &str, ports: Option<Ports>, status: &Status) -> String {
-    let flags = status.shared_flags.iter().fold(flags.to_owned(), |all, flag| all + " " + &quoted(flag));
+    let word = |flag: &str| flag.splitn(2, '=').map(quoted).collect::<Vec<_>>().join("=");
+    let flags = status.shared_flags.iter().fold(flags.to_owned(), |all, flag| all + " " + &word(flag));
     let Some(peer) = live_peer(status) else {
         return format!("start a new node with a peer address of this cluster as --bootstrap, and{flags}");
     };

@@ -228,7 +228,9 @@ impl Bucket {
                 Ok(done) => return Ok(done),
                 Err(Fault::Final(error)) => return Err(error).context(format!("cannot {what} {self}{name}")),
                 Err(Fault::Passing(error)) if tries >= self.settings.tries => {
-                    return Err(error).context(format!("cannot {what} {self}{name} in {tries} tries"));
+                    let url = caskade_api::escape::without_logins(&self.settings.root);
+                    return Err(error)
+                        .context(format!("cannot {what} {self}{name} in {tries} tries at {url}"));
                 }
                 Err(Fault::Passing(_)) => thread::sleep(wait),
             }
