@@ -5,10 +5,12 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
+use caskade_api::PROTOCOL_MIN;
 use caskade_api::databases::Databases;
-use caskade_tests::{Cluster, Node, eventually, with_own_nodes};
+use caskade_tests::{Cluster, Node, binary, eventually, with_own_nodes};
 use serde_json::Value;
 
 use super::collections::{self, each, expect};
@@ -113,6 +115,29 @@ fn stored_cluster_of_bef54fae_serves_without_its_absent_node_and_takes_it_back()
 #[test]
 fn stored_cluster_of_bef54fae_starts_together_with_its_outdated_node() {
     comes_up_whole(SEVENTH, false);
+}
+
+#[test]
+fn last_node_of_a_stored_cluster_takes_over_on_this_build() {
+    for release in [FIFTH, SIXTH] {
+        with_own_nodes(LIMIT, async || {
+            let mut cluster = cluster_from(&stored(release).join(FOLDER), stored_settings(release, 3))?;
+            cluster.node_mut(1)?.spawn()?;
+            let survivor = cluster.node(1)?;
+            let outcome = async {
+                eventually("the survivor takes over", STEP_MAX, async || {
+                    let (program, args) =
+                        (Command::new(binary("caskctl")?), ["cluster", "takeover", "--yes"]);
+                    caskctl(program, &survivor.data_dir(), &survivor.addr(), &args).await
+                })
+                .await?;
+                eventually("it serves its keys", STEP_MAX, async || keys::check(survivor).await).await?;
+                ensure!(survivor.status().await?.protocol >= PROTOCOL_MIN);
+                Ok(())
+            };
+            outcome.await.inspect_err(|_| cluster.print_logs())
+        });
+    }
 }
 
 fn comes_up_whole(release: &str, returns_later: bool) {

@@ -54,18 +54,23 @@ async fn transaction_keeps_no_lock_while_it_waits_for_permits() {
     let permits = Vec::from_iter(std::iter::from_fn(take));
     contention.stalled.mark(partition_of(b"one"));
     tokio::spawn(async move { driver.execute(additions(["one", "other"].map(String::from))).await });
-    let next = async || match timeout(contention.patience() / 10, asked.next()).await {
-        Ok((Action::TwoPhase(_, message), done)) => {
+    let next = async || {
+        while let Ok((Action::TwoPhase(_, message), done)) =
+            timeout(contention.patience() / 10, asked.next()).await
+        {
             grant(done);
-            Some(message)
+            // The probe of a stalled partition takes no lock.
+            if message != TwoPhase::Poll {
+                return Some(message);
+            }
         }
-        _ => None,
+        None
     };
-    assert!(matches!(next().await, Some(TwoPhase::Hide { waits: true, .. })));
+    assert!(matches!(next().await, Some(TwoPhase::Acquire { waits: true, .. })));
     assert!(matches!(next().await, Some(TwoPhase::Finish { committed: false })));
     assert!(next().await.is_none());
     drop(permits);
-    assert!(matches!(next().await, Some(TwoPhase::Hide { .. })));
+    assert!(matches!(next().await, Some(TwoPhase::Acquire { .. })));
 }
 
 #[tokio::test(start_paused = true)]
