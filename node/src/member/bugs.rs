@@ -19,5 +19,7 @@ caskade_engine::planted_bugs! {
         FreshCopyTakesPlace,
         /// R5: a store with a weak `sync` counts as complete after its volume has lost its cache.
         RemountGoesUnnoticed,
+        /// A node that stops as planned keeps the partitions that a failover has given it meanwhile.
+        StopsAfterFailover,
     }
 }

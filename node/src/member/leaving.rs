@@ -14,7 +14,7 @@ use caskade_base::id::{Epoch, NodeId, Partition};
 use caskade_cluster::state::{Change, ClusterState, Replica, ReplicaRole};
 use caskade_cluster::topology::voters_wanted;
 
-use super::Member;
+use super::{Member, MemberBug};
 use crate::control::{ControlAnswer, ControlRequest};
 
 /// Time limit for handing over the partitions.
@@ -50,10 +50,16 @@ impl Member {
         }
         let began_ms = self.host.monotonic_ms();
         self.give_partitions_away().await;
+        let kept = self.topology.state().primaries_of(self.id);
         if self.control.is_coordinator() {
             self.give_coordination_away().await;
         }
         self.wait_until_followed(self.topology.state().epoch).await;
+        // That wait ends with the failover of a silent node, which can give partitions to this one.
+        if self.topology.state().primaries_of(self.id) > kept && !MemberBug::StopsAfterFailover.is_planted() {
+            self.wait_for_hand_overs().await;
+            self.wait_until_followed(self.topology.state().epoch).await;
+        }
         tracing::info!(
             took_ms = self.host.monotonic_ms() - began_ms,
             "handed over the roles that other nodes can take"
@@ -66,11 +72,9 @@ impl Member {
                 "could not hand over the partitions: they are available again once this node is declared down"
             );
         }
-        let drained = |state: &ClusterState| state.is_draining(self.id) && !has_successors(state, self.id);
-        let done = || drained(&self.topology.state()) || !self.plane.has_lease();
-        self.wait_for(HAND_OVER_TIMEOUT, done).await;
+        self.wait_for_hand_overs().await;
         if self.wait_for_copies().await {
-            self.wait_for(HAND_OVER_TIMEOUT, done).await;
+            self.wait_for_hand_overs().await;
         }
         let kept = self.topology.state().primaries_of(self.id);
         if kept > 0 {
@@ -80,6 +84,11 @@ impl Member {
                  without another complete copy are unavailable until this node returns"
             );
         }
+    }
+
+    async fn wait_for_hand_overs(&self) {
+        let drained = |state: &ClusterState| state.is_draining(self.id) && !has_successors(state, self.id);
+        self.wait_for(HAND_OVER_TIMEOUT, || drained(&self.topology.state()) || !self.plane.has_lease()).await;
     }
 
     /// Waits while other nodes complete copies that let them take partitions over; returns whether it waited.

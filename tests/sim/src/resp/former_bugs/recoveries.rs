@@ -146,6 +146,27 @@ pub(super) async fn leaving_node_dies_before_its_hand_overs(
     cluster.until_committed("the plan ends while the node stays dead", is_done).await
 }
 
+pub(super) async fn failover_meets_a_planned_stop(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.replicas = 3;
+    let lease_ms = u64::from(settings.lease_ms);
+    let cluster = SceneCluster::form(rng, traces, 4, settings).await?;
+    let (_, [dying, stopping, _]) = cluster.key_with_copies();
+    let (dead, id) = (cluster.id(dying), cluster.id(stopping));
+    cluster.apply(&[Fault::Kill(dying)]);
+    sleep_ms(lease_ms - 500).await;
+    cluster.apply(&[Fault::PlannedStop(stopping)]);
+    cluster.until_committed("the failover", |state| !state.is_up(dead)).await?;
+    let mut kept = None;
+    let has_stopped = || {
+        let state = cluster.world().log.state();
+        kept = state.is_up(id).then(|| state.primaries_of(id)).or(kept);
+        !state.is_up(id)
+    };
+    cluster.until("the planned stop", has_stopped).await?;
+    demand(kept == Some(0), || format!("the node has stopped as the primary of {kept:?} partitions"))
+}
+
 pub(super) async fn copy_starts_while_its_original_is_down(
     rng: &mut StdRng,
     traces: &Traces,
