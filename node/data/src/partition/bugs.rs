@@ -85,5 +85,7 @@ caskade_engine::planted_bugs! {
         TakesHalfOfRenaming,
         /// R32: a pop that only the base of a takeover has returns its element to the merged collection.
         StrayPopReturns,
+        /// R30: the state does not show that an in-sync follower has the tail of a new primary.
+        ForgetsInSyncHolder,
     }
 }

@@ -267,11 +267,12 @@ impl Start<'_> {
         let Self { roles, partition, term } = *self;
         let needs_holder = tail.after < tail.highest;
         if let Some(named) = holder {
-            // The change is void if that follower has restarted. It has the tail all the same.
+            // An in-sync follower is named too, because a restart ends that role. The change is void if that
+            // has happened already. It has the tail all the same.
             let deadline = Instant::now() + FETCH_PATIENCE;
             let lacks_holder = |absence: &Absence, entry: &PartitionState| {
                 Instant::now() < deadline
-                    && !entry.is_in_sync(named.node)
+                    && !(DataBug::ForgetsInSyncHolder.is_planted() && entry.is_in_sync(named.node))
                     && absence.starts.last().is_some_and(|it| !it.holders.contains(&named.node))
             };
             self.commit(|primary| Change::BeginTerm { primary, tail, holder }, lacks_holder).await;

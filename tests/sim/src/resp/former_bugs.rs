@@ -106,6 +106,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::NewJournalHidesVotes => restores::restored_primary_commits_before_the_votes_return,
     ClusterBug::FormerPrimaryStays => recoveries::leaving_node_dies_before_its_hand_overs,
     MemberBug::StopsAfterFailover => recoveries::failover_meets_a_planned_stop,
+    DataBug::ForgetsInSyncHolder => recoveries::third_copy_restarts_when_a_new_primary_is_lost,
     MemberBug::CopyTakesPlace => recoveries::copy_starts_while_its_original_is_down,
     MemberBug::CopyJudgesItself => recoveries::copy_becomes_the_coordinator,
     MemberBug::AcknowledgesBeforeNodes => shared_state::each_change_meets_a_node_that_lags,

@@ -167,6 +167,29 @@ pub(super) async fn failover_meets_a_planned_stop(rng: &mut StdRng, traces: &Tra
     demand(kept == Some(0), || format!("the node has stopped as the primary of {kept:?} partitions"))
 }
 
+pub(super) async fn third_copy_restarts_when_a_new_primary_is_lost(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.replicas = 3;
+    let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
+    let [crashed, lost, last] = cluster.site.copies_of("key").1[..] else {
+        return Err("the key has not three copies".to_owned());
+    };
+    cluster.ask(last, "SET key old").await?;
+    cluster.apply(&[Fault::Kill(crashed)]);
+    cluster.until_primary(lost, "key").await?;
+    cluster.ask(last, "SET key new").await?;
+    // Writes do not wait for the commit that names an in-sync follower.
+    sleep_ms(500).await;
+    cluster.lose_disk(lost);
+    cluster.apply(&[Fault::PowerLoss(last), Fault::Restart(last), Fault::Restart(crashed)]);
+    cluster.until_served_without(lost).await?;
+    let found = cluster.ask(last, "MGET key").await?;
+    demand(found.texts() == ["new"], || format!("the key is {found:?}"))
+}
+
 pub(super) async fn copy_starts_while_its_original_is_down(
     rng: &mut StdRng,
     traces: &Traces,
