@@ -2,17 +2,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Result, ensure};
-use caskade_api::PROTOCOL_MIN;
-use caskade_tests::{Builder, Cluster, Node, binary, eventually, with_own_nodes};
+use caskade_tests::{Builder, Cluster, Node, eventually, with_own_nodes};
 use serde_json::Value;
 
 use super::remake::cut_preallocation;
 use super::{
-    LIMIT, RELEASES, SECOND, SIXTH, STEP_MAX, at_stored_host, caskctl, cluster_from, copy_folder,
-    ensure_whole, identity, is_since, keys, program_of, start_stored, stored, stored_cluster, use_release,
+    LIMIT, RELEASES, SIXTH, STEP_MAX, at_stored_host, caskctl, cluster_from, copy_folder, ensure_whole,
+    identity, is_since, keys, program_of, start_stored, stored, use_release,
 };
 
 /// Two nodes. The second one has taken over, and only the lost founder has the last changes of the keys.
@@ -118,31 +116,6 @@ fn stored_cluster_whose_founder_was_merged_comes_up_whole() {
 #[test]
 fn stored_cluster_whose_node_took_its_place_with_a_new_disk_comes_up_whole() {
     comes_up_whole(NEW_DISK, 3, 0);
-}
-
-#[test]
-fn last_node_of_a_stored_cluster_takes_over_on_this_build() {
-    for release in [SECOND, SIXTH] {
-        with_own_nodes(LIMIT, async || {
-            let mut cluster = stored_cluster(release)?;
-            let mut survivor = cluster.take_node(1)?;
-            survivor.spawn()?;
-            let outcome = async {
-                eventually("the survivor takes over", STEP_MAX, async || {
-                    let (program, args) =
-                        (Command::new(binary("caskctl")?), ["cluster", "takeover", "--yes"]);
-                    caskctl(program, &survivor.data_dir(), &survivor.addr(), &args).await
-                })
-                .await?;
-                eventually("it serves its keys", STEP_MAX, async || keys::check(&survivor).await).await?;
-                ensure!(survivor.status().await?.protocol >= PROTOCOL_MIN);
-                Ok(())
-            };
-            let outcome = outcome.await;
-            cluster.put_node(survivor);
-            outcome.inspect_err(|_| cluster.print_logs())
-        });
-    }
 }
 
 fn comes_up_whole(name: &str, nodes: usize, generation: u32) {

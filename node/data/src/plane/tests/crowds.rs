@@ -55,13 +55,18 @@ async fn transaction_keeps_no_lock_while_it_waits_for_permits() {
     contention.stalled.mark(partition_of(b"one"));
     tokio::spawn(async move { driver.execute(additions(["one", "other"].map(String::from))).await });
     let next = async || {
-        while let Ok((Action::TwoPhase(_, message), done)) =
-            timeout(contention.patience() / 10, asked.next()).await
-        {
+        while let Ok((request, done)) = timeout(contention.patience() / 10, asked.next_request()).await {
+            let action = match request {
+                Request::Execute(operation) => operation.action,
+                Request::Write(operations) => operations[0].action.clone(),
+                other => panic!("{other:?}"),
+            };
             grant(done);
-            // The probe of a stalled partition takes no lock.
-            if message != TwoPhase::Poll {
-                return Some(message);
+            match action {
+                // The probe of a stalled partition takes no lock.
+                Action::TwoPhase(_, TwoPhase::Poll) => {}
+                Action::TwoPhase(_, message) => return Some(message),
+                other => panic!("{other:?}"),
             }
         }
         None
