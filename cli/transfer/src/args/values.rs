@@ -1,10 +1,10 @@
 //! Syntax of sizes, rates and times on the command line.
 
-use jiff::{Span, SpanRelativeTo};
 use std::path::PathBuf;
 
 use caskade_api::read_size;
 use clap::Args as ClapArgs;
+use jiff::{Span, SpanRelativeTo};
 
 // Options that several commands have. No doc comments here: clap would take them for those of the commands.
 
@@ -95,9 +95,10 @@ pub fn parse_throttle(text: &str) -> Result<Throttle, String> {
 /// Parses a time and returns it in milliseconds, never 0. A number without a unit is seconds.
 pub fn parse_ttl(text: &str) -> Result<u64, String> {
     let wrong = || format!("'{text}' is not a time; write 30 (seconds), 500ms, 30s, 5m, 2h or 1d");
-    // With this unit a time of day, such as 12:30:00, is no duration either.
-    let unit = if text.ends_with(|c: char| c.is_ascii_digit()) { "s" } else { "" };
-    let span: Span = format!("{text}{unit}").parse().map_err(|_| wrong())?;
+    let unit = if text.parse::<u64>().is_ok() { "s" } else { "" };
+    // `1h30` is ambiguous, and `12:30:00` looks like a time of day.
+    let with_unit = Some(format!("{text}{unit}")).filter(|it| it.ends_with(char::is_alphabetic));
+    let span: Span = with_unit.and_then(|it| it.parse().ok()).ok_or_else(wrong)?;
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| wrong())?;
     u64::try_from(duration.as_millis()).ok().filter(|ms| *ms > 0).ok_or_else(wrong)
 }
@@ -126,10 +127,13 @@ mod tests {
             ("2h", 7_200_000),
             ("1d", 86_400_000),
             ("1h30m", 5_400_000),
+            ("1.5h", 5_400_000),
+            ("1w", 604_800_000),
+            ("1 s", 1000),
         ] {
             assert_eq!(parse_ttl(text), Ok(ms), "{text}");
         }
-        for text in ["", "0", "s", "-1", "1mo", "12:30:00", "5m ago", "99999999999999999999"] {
+        for text in ["", "0", "s", "-1", "1mo", "1h30", "1.5", "12:30:00", "5m ago", "99999999999999999999"] {
             assert!(parse_ttl(text).is_err(), "{text}");
         }
     }
