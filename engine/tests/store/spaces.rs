@@ -61,7 +61,8 @@ fn head_keeps_its_flags_in_merges_the_history_snapshots_and_starts() {
 
 /// Returns a disk with a store of the first format, which has the key `old`.
 fn store_of_first_format(options: &Options) -> FaultyFileSystem {
-    let (disk, path) = (FaultyFileSystem::new(), Path::new(STORE).join("eras"));
+    let disk = FaultyFileSystem::new();
+    let path = Path::new(STORE).join("eras");
     open(&disk, options).apply(vec![value(b"old", 1, b"")]).unwrap();
     let mut eras = disk.read_file(&path).unwrap();
     eras[8] = 1;

@@ -97,8 +97,8 @@ pub(super) struct Broken {
 }
 
 impl Broken {
-    /// Reads all records of a backup. Those that had expired at its time do not
-    /// count: no restore writes them. Blocks.
+    /// Reads all records of a backup. Those that had expired at its time do not count: no restore writes
+    /// them. Blocks.
     pub(super) fn find(records: &dyn Records, description: &Description) -> anyhow::Result<Self> {
         let mut broken = Self::default();
         for partition in all_partitions() {

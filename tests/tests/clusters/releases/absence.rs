@@ -126,8 +126,8 @@ fn last_node_of_a_stored_cluster_takes_over_on_this_build() {
             let survivor = cluster.node(1)?;
             let outcome = async {
                 eventually("the survivor takes over", STEP_MAX, async || {
-                    let (program, args) =
-                        (Command::new(binary("caskctl")?), ["cluster", "takeover", "--yes"]);
+                    let program = Command::new(binary("caskctl")?);
+                    let args = ["cluster", "takeover", "--yes"];
                     caskctl(program, &survivor.data_dir(), &survivor.addr(), &args).await
                 })
                 .await?;

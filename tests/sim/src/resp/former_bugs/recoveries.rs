@@ -152,7 +152,8 @@ pub(super) async fn failover_meets_a_planned_stop(rng: &mut StdRng, traces: &Tra
     let lease_ms = u64::from(settings.lease_ms);
     let cluster = SceneCluster::form(rng, traces, 4, settings).await?;
     let (_, [dying, stopping, _]) = cluster.key_with_copies();
-    let (dead, id) = (cluster.id(dying), cluster.id(stopping));
+    let dead = cluster.id(dying);
+    let id = cluster.id(stopping);
     cluster.apply(&[Fault::Kill(dying)]);
     sleep_ms(lease_ms - 500).await;
     cluster.apply(&[Fault::PlannedStop(stopping)]);
