@@ -211,6 +211,11 @@ impl Node {
         self.args.extend(flags.map(OsString::from));
     }
 
+    /// Lets the next starts serve without waiting for the nodes that are down.
+    pub fn serve_alone(&mut self) {
+        self.set_variable("CASKADE_SERVE_ALONE", Some("true"));
+    }
+
     /// Sets or removes an environment variable of the next starts.
     pub fn set_variable(&mut self, name: &str, value: Option<&str>) {
         match value {

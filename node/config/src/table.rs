@@ -321,9 +321,9 @@ settings! {
     /// Start as a new node if this node was removed from its cluster. Its old data is moved aside, not
     /// deleted. No effect on a node that was not removed.
     join_afresh: bool, Switch, false;
-    /// Start although this node is the only voter and the other member has not confirmed that it did not take
-    /// over meanwhile. If it did, both serve until they reach each other, and of a key written on both sides
-    /// only one value remains.
+    /// Do not wait for nodes that are down and may have newer data. The only voter of a pair waits for the
+    /// other node, and a node whose data directory is a copy for the other voters. If they have newer data,
+    /// clients read older values, and of a key written on both sides only one value remains.
     serve_alone: bool, Switch, false;
     /// Highest version of the peer protocol that this node announces. A cluster switches to a new version
     /// once all members announce it, and cannot return to an older release afterwards. Set the version in use

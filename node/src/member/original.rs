@@ -43,6 +43,11 @@ pub(super) fn has_moved(state: &ClusterState, node: NodeId, addrs: &[String]) ->
     state.member(node).is_some_and(|member| member.announcement.peer_addrs != addrs)
 }
 
+/// Returns whether a directory was copied file by file since its node last had a role. Blocks.
+pub(crate) fn is_copy(engine: &Store, data_dir: &Path) -> bool {
+    Marks::load(engine, data_dir).is_copy()
+}
+
 /// Returns the mark that a member at new addresses presents to its judges, who reject it if they know a
 /// higher one. A copy of a stopped node has the mark of its original. So only a directory that has kept its
 /// files and one of its addresses, as beside a new network interface, presents more than the lowest mark.

@@ -104,6 +104,7 @@ impl Node {
         let mut topology_config = TopologyConfig::new(data_dir.join("topology"), identity.node);
         topology_config.supervisor = supervisor.clone();
         topology_config.lease_ms = Some(settings.lease_ms);
+        topology_config.is_copy = !settings.serve_alone && original::is_copy(&engine, &data_dir);
         let transport =
             LogTransport { peers: network.peers(), inbound: inbound.clone(), floor: generation_floor };
         let topology = Topology::open(topology_config, Arc::new(transport)).await?;

@@ -1,6 +1,7 @@
 //! Connection of the network with the node and its topology log, which are created later.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_base::id::NodeId;
@@ -12,10 +13,13 @@ use tracing::Dispatch;
 use tracing::instrument::WithSubscriber as _;
 
 use super::Node;
-use crate::control::{CONTROL_BYTES_MAX, ControlAnswer, ControlRequest, Descent, Envelope, envelope};
+use crate::control::{CONTROL_BYTES_MAX, ControlAnswer, ControlRequest, Descent, Envelope, ask, envelope};
 use crate::member::claim::Claims;
 use crate::member::introduce_early;
 use crate::takeover::answer_early;
+
+/// Time limit for a node to report whether it has a lease.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Receiver of the network's calls: the node, once it exists. Before, it only reports the log that this node
 /// follows and whether it claims the founding, and leaves other calls unanswered.
@@ -97,6 +101,15 @@ impl RaftTransport for LogTransport {
                 Ok(other) => Err(format!("an answer to another question: {other:?}")),
                 Err(error) => Err(error.to_string()),
             }
+        })
+    }
+
+    fn has_lease(&self, node: NodeId) -> BoxFuture<'static, bool> {
+        let peers = self.peers.clone();
+        Box::pin(async move {
+            let answer =
+                ask(&peers, node, &Envelope::without_state(ControlRequest::Compare), REPORT_TIMEOUT).await;
+            matches!(answer, Ok(ControlAnswer::Compared(report)) if report.serving)
         })
     }
 }

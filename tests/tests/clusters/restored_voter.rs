@@ -20,6 +20,30 @@ const B: usize = 1;
 const C: usize = 2;
 
 #[test]
+fn copied_directory_forms_no_majority_with_a_stale_node_and_names_the_one_that_it_needs() {
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+        go_back(cluster).await?;
+        cluster.node_mut(B)?.spawn()?;
+        cluster.node_mut(C)?.spawn()?;
+        let refusal = eventually("the restored node names its wait", SOON, async || {
+            let written = cluster.node(B)?.client().await?.set("changed:0", "stale").await;
+            let refusal = written.err().map(|error| format!("{error:#}"));
+            ensure!(refusal.as_ref().is_none_or(|text| text.contains("directory is a copy")), "{refusal:?}");
+            Ok(refusal)
+        })
+        .await?;
+        ensure!(refusal.context("a write was acknowledged")?.contains("--serve-alone"));
+        cluster.node_mut(A)?.spawn()?;
+        ensure_reunited(cluster, &Later { only: Vec::new(), both: Vec::new() }).await?;
+        for node in cluster.nodes() {
+            expect(node, &names("both"), Some("lost")).await?;
+            ensure!(!node.complete_log().await?.contains("forked"));
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn node_of_the_lost_branch_returns_with_its_keys_and_its_user() {
     with_cluster(Builder::new(3), LIMIT, async |cluster| {
         let later = fork(cluster).await?;
@@ -101,6 +125,7 @@ fn restored_last_copy_does_not_replace_the_keys_of_a_node_that_returns_later() {
         write(cluster.node(C)?, &names("stood-in"), "new").await?;
         cluster.node_mut(B)?.kill9()?;
         restore(cluster.node(B)?, &copy)?;
+        cluster.node_mut(B)?.serve_alone();
         cluster.node_mut(B)?.restart().await?;
         cluster.node_mut(A)?.spawn()?;
         cluster.wait_converged(SOON).await?;
@@ -143,8 +168,8 @@ struct Later {
     both: Vec<String>,
 }
 
-/// Forks the log: A and B commit a user and keys without C; then an older copy of B and C serve without A.
-async fn fork(cluster: &mut Cluster) -> Result<Later> {
+/// Lets A and B commit a user and keys without C. Then all are down, and B has an older copy.
+async fn go_back(cluster: &mut Cluster) -> Result<()> {
     let ids = cluster.ids().await?;
     for kind in ["old", "changed", "deleted"] {
         write(cluster.node(A)?, &names(kind), "old").await?;
@@ -163,6 +188,14 @@ async fn fork(cluster: &mut Cluster) -> Result<Later> {
     cluster.node_mut(A)?.kill9()?;
     cluster.node_mut(B)?.kill9()?;
     restore(cluster.node(B)?, &copy)?;
+    Ok(())
+}
+
+/// Forks the log: the older copy of B and C serve without A.
+async fn fork(cluster: &mut Cluster) -> Result<Later> {
+    let ids = cluster.ids().await?;
+    go_back(cluster).await?;
+    cluster.node_mut(B)?.serve_alone();
     cluster.node_mut(B)?.spawn()?;
     cluster.node_mut(C)?.spawn()?;
     eventually("B and C serve without A", SOON, async || {

@@ -57,6 +57,11 @@ pub trait Agreement: Send + Sync + 'static {
         None
     }
 
+    /// See [`Topology::awaited_voters`].
+    fn awaited_voters(&self) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
+
     /// Returns the last state applied on this node. It may lack committed entries that have not arrived yet.
     fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.watch().borrow())
@@ -131,6 +136,10 @@ impl Agreement for Topology {
 
     fn take_contradicting_leader(&self) -> Option<NodeId> {
         self.take_contradicting_leader()
+    }
+
+    fn awaited_voters(&self) -> BTreeSet<NodeId> {
+        self.awaited_voters()
     }
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {

@@ -27,6 +27,7 @@ mod newer_release;
 mod older_copy;
 mod patience;
 mod receiver;
+mod restraint;
 mod spread;
 mod state_machine;
 mod stopped;
@@ -76,6 +77,7 @@ use self::chunks::Assembly;
 use self::log_store::LogStore;
 use self::network::Network;
 use self::receiver::Candidacies;
+use self::restraint::Restraint;
 use self::state_machine::StateMachine;
 pub use self::types::Proposal;
 use caskade_base::clock::monotonic_ms;
@@ -127,6 +129,9 @@ pub struct TopologyConfig {
     /// The node's own setting of the lease. If present, the three times of an election shrink with the lease
     /// of the stored cluster, or else with this one.
     pub lease_ms: Option<u32>,
+    /// Whether the directory was copied since this node last ran. The node then takes part only once it
+    /// knows how far the log has come.
+    pub is_copy: bool,
     /// Supervisor of the log's tasks and thread.
     pub supervisor: Supervisor,
 }
@@ -144,6 +149,7 @@ impl TopologyConfig {
             confirm_timeout_ms: 1000,
             catch_up_timeout_ms: 2000,
             lease_ms: None,
+            is_copy: false,
             supervisor: Supervisor::default(),
         }
     }
@@ -206,6 +212,7 @@ struct Inner {
     /// The last leader whose entries contradicted the committed ones of this node.
     contradicting: Mutex<Option<NodeId>>,
     candidacies: Candidacies,
+    restraint: Restraint,
     /// The snapshot that is arriving.
     assembly: Mutex<Assembly>,
     /// Set when the shutdown begins: the log may then stop without an error.
@@ -245,7 +252,8 @@ impl Topology {
         let has_led = log.resign(config.node);
         let patience = log.patience.clone();
         let network = Network(transport, patience.clone());
-        let started = Raft::new(config.node, raft_config, network, log.clone(), machine).await;
+        let restraint = Restraint::new(&log, config.is_copy);
+        let started = Raft::new(config.node, raft_config, network.clone(), log.clone(), machine).await;
         let raft = match started {
             Ok(raft) => raft,
             Err(error) => {
@@ -258,12 +266,13 @@ impl Topology {
         let (newest_leader, newest) = watch::channel(None);
         let follow = follow_leader(raft.metrics(), newest, leader, Arc::clone(&closing));
         let stand = has_led.then(|| older_copy::stand_again(raft.clone(), &patience, &config));
+        let lift = restraint.clone().lift(config.node, raft.clone(), network);
         let restrain = patience.restrain(raft.clone());
         let follow = async move {
             tokio::select! {
                 biased;
                 (ended, _) = async { tokio::join!(follow, OptionFuture::from(stand)) } => ended,
-                never = restrain => match never {},
+                (never, ()) = async { tokio::join!(restrain, lift) } => match never {},
             }
         };
         let follower = tokio::spawn(supervisor.essential_until(Part::Topology, follow)).abort_handle();
@@ -282,6 +291,7 @@ impl Topology {
             last_confirmation,
             contradicting: Mutex::default(),
             candidacies: Candidacies::default(),
+            restraint,
             assembly: Mutex::default(),
             changing_membership,
         };
@@ -422,6 +432,11 @@ impl Topology {
     /// ones: the log has forked.
     pub fn take_contradicting_leader(&self) -> Option<NodeId> {
         self.inner.contradicting.lock().take()
+    }
+
+    /// Returns the voters without whose answers this node takes no part, because its directory is a copy.
+    pub fn awaited_voters(&self) -> BTreeSet<NodeId> {
+        self.inner.restraint.unheard()
     }
 
     /// Leaves the consensus and closes the files. Later requests fail.

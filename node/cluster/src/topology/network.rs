@@ -20,28 +20,52 @@ use super::chunks::Chunk;
 use super::codec;
 use super::message::{Appended, Request, Response};
 use super::patience::Patience;
+use super::restraint::Newest;
 use super::types::{Snapshot, TypeConfig, Vote};
 
 /// Pause before the next attempt to reach an unreachable node.
 const RETRY_MS: u64 = 250;
 /// Time for which a candidate waits for a vote. A voter first syncs twice.
 const VOTE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Time for which a node waits for the vote and the last entry of a peer.
+const QUESTION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Carrier of one message to a node and of its answer.
 pub trait RaftTransport: Send + Sync + 'static {
     /// Delivers `body` to `to`, whose node passes it to [`super::Topology::handle`], and returns the result.
     /// The error is the reason why no answer arrived; the node may have received the message nevertheless.
     fn call(&self, to: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Returns whether a node answers that it has a lease.
+    fn has_lease(&self, _node: NodeId) -> BoxFuture<'static, bool> {
+        Box::pin(async { false })
+    }
 }
 
 /// Factory of connections to the other nodes.
+#[derive(Clone)]
 pub(super) struct Network(pub(super) Arc<dyn RaftTransport>, pub(super) Patience);
+
+impl Network {
+    /// Returns the vote and the last entry of a peer, by a candidacy that no node supports.
+    pub(super) async fn newest_of(&self, asking: NodeId, peer: NodeId) -> Option<Newest> {
+        let question = Request::Vote { vote: Vote::new(0, asking), last_log_id: None };
+        match self.peer(peer).exchange(question, QUESTION_WAIT_MAX).await {
+            Ok(Response::Vote(answer)) => Some(Newest { vote: Some(answer.vote), entry: answer.last_log_id }),
+            _ => None,
+        }
+    }
+
+    fn peer(&self, node: NodeId) -> Peer {
+        Peer { node, transport: Arc::clone(&self.0), patience: self.1.clone() }
+    }
+}
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> Peer {
-        Peer { node: target, transport: Arc::clone(&self.0), patience: self.1.clone() }
+        self.peer(target)
     }
 }
 

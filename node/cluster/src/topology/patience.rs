@@ -34,6 +34,8 @@ struct Wait {
     until: Instant,
     /// Whether a vote is being saved.
     voting: bool,
+    /// Whether the node must not stand at all, because its directory is a copy.
+    is_held: bool,
     /// Durations of the last two syncs.
     syncs: [Duration; 2],
     /// The last term in which this candidate lacked entries of a voter.
@@ -62,12 +64,24 @@ impl Patience {
     pub(super) fn new() -> Self {
         let until = Instant::now();
         let syncs = [Duration::ZERO; 2];
-        Self(watch::Sender::new(Wait { until, voting: false, syncs, behind_in_term: 0, behind_terms: 0 }))
+        Self(watch::Sender::new(Wait {
+            until,
+            voting: false,
+            is_held: false,
+            syncs,
+            behind_in_term: 0,
+            behind_terms: 0,
+        }))
     }
 
     /// Waits for at least `wait` from now, unless a leader sends a message.
     pub(super) fn extend(&self, wait: Duration) {
         self.0.send_modify(|state| state.extend(wait));
+    }
+
+    /// Begins or ends a wait without a limit.
+    pub(super) fn hold(&self, is_held: bool) {
+        self.0.send_modify(|wait| wait.is_held = is_held);
     }
 
     /// Records the duration of a sync of the log.
@@ -120,9 +134,9 @@ impl Patience {
     pub(super) async fn restrain(self, raft: Raft) -> ! {
         let mut waits = self.0.subscribe();
         loop {
-            let Wait { until, voting, .. } = *waits.borrow_and_update();
+            let Wait { until, voting, is_held, .. } = *waits.borrow_and_update();
             let over = until <= Instant::now();
-            raft.runtime_config().elect(over && !voting);
+            raft.runtime_config().elect(over && !voting && !is_held);
             tokio::select! {
                 biased;
                 _ = waits.changed() => {}

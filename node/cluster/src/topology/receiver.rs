@@ -52,6 +52,9 @@ impl Topology {
     async fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<Response, String> {
         let Inner { raft, log, last_confirmation, newest_leader, .. } = self.inner.as_ref();
         self.guard().check_append(&rpc)?;
+        if let Some(higher) = self.inner.restraint.deposing(rpc.vote)? {
+            return Ok(Response::Append(Appended::HigherVote(higher)));
+        }
         // Note this before the log handles the message: an accepted message confirms its sender (rule R9).
         last_confirmation.lock().note(rpc.vote.leader_id.term, monotonic_ms());
         let vote = Some(rpc.vote);
@@ -71,6 +74,9 @@ impl Topology {
 
     async fn vote(&self, vote: Vote, last_log_id: Option<LogId>) -> Result<Response, String> {
         self.guard().check_vote()?;
+        if let Some(denial) = self.inner.restraint.denial(vote, last_log_id) {
+            return Ok(Response::Vote(denial));
+        }
         let _turn = self.inner.candidacies.turn(vote).await.ok_or("this candidate has asked again")?;
         // A leader consents to any candidacy. That candidate would reject its next heartbeat and so depose
         // it, and a refusal would only delay the successor.
@@ -84,7 +90,8 @@ impl Topology {
     async fn receive(&self, chunk: Chunk) -> Result<Response, String> {
         let Inner { raft, log, assembly, .. } = self.inner.as_ref();
         let vote = chunk.vote;
-        if let Some(higher) = log.inspect(|_, own| own).filter(|own| *own > vote) {
+        let deposing = self.inner.restraint.deposing(vote)?;
+        if let Some(higher) = deposing.or(log.inspect(|_, own| own).filter(|own| *own > vote)) {
             return Ok(Response::Snapshot(higher));
         }
         let added = assembly.lock().add(chunk);

@@ -38,6 +38,7 @@ async fn go_back(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_member_state(&ids[ABSENT], "down", SOON).await?;
     lose_disk(cluster, RESTORED)?;
     std::fs::rename(copy, files)?;
+    cluster.node_mut(RESTORED)?.serve_alone();
     start(cluster, &[RESTORED]).await?;
     cluster.wait_event(0, "started from a copy of its data directory", SOON).await
 }

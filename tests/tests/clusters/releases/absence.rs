@@ -147,6 +147,8 @@ fn comes_up_whole(release: &str, returns_later: bool) {
         let outcome = async {
             if returns_later {
                 let away = cluster.take_node(2)?;
+                // The directories are copies.
+                cluster.nodes_mut().iter_mut().for_each(Node::serve_alone);
                 start_stored(&mut cluster).await?;
                 wait_for_stand_ins(&cluster).await?;
                 check(release, cluster.node(1)?).await?;

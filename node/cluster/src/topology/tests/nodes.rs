@@ -1,5 +1,7 @@
 //! Tests with several nodes in one process, over a network in memory.
 
+mod copies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -41,6 +43,11 @@ impl RaftTransport for End {
         }
         .boxed()
     }
+
+    fn has_lease(&self, node: NodeId) -> BoxFuture<'static, bool> {
+        let target = self.wires.0.lock().get(&node).cloned();
+        async move { target.unwrap().confirm_leadership().await.is_ok() }.boxed()
+    }
 }
 
 struct Cluster {
@@ -63,8 +70,12 @@ impl Cluster {
     }
 
     async fn start(&mut self, number: u64) -> Topology {
+        self.start_with(number, Self::config(self.dir.path(), number)).await
+    }
+
+    async fn start_with(&mut self, number: u64, config: TopologyConfig) -> Topology {
         let end = End { wires: self.wires.clone(), from: node(number) };
-        let topology = Topology::open(Self::config(self.dir.path(), number), Arc::new(end)).await.unwrap();
+        let topology = Topology::open(config, Arc::new(end)).await.unwrap();
         self.nodes.insert(number, topology.clone());
         self.plug(number);
         topology
