@@ -56,6 +56,7 @@ mod directory;
 mod embedded;
 mod engine;
 pub mod error;
+pub mod expiry;
 mod file_system;
 mod format;
 #[cfg(any(test, feature = "internals"))]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::format;
+use crate::{expiry, format};
 
 /// Version of a record. Of all records of a key, the one with the highest version counts.
 pub type Version = u64;
@@ -19,7 +19,8 @@ pub struct Record {
     /// The version. Of all records of a key, the one with the highest version counts.
     pub version: Version,
     /// Time at which the key expires, in milliseconds since 1970; 0: never. An [`Engine`](crate::Engine)
-    /// treats an expired key as absent; a [`replicated::Store`](crate::replicated::Store) judges no time.
+    /// treats an expired key as absent; a [`replicated::Store`](crate::replicated::Store) judges no time,
+    /// and its owner may store an [absolute](crate::expiry) expiry.
     pub expiry_ms: u64,
     /// Flags of the owner, at most [`USER_FLAGS_MAX`], plus [`HEAD`](crate::HEAD) for a head; stored
     /// unchanged.
@@ -36,9 +37,9 @@ impl Record {
         (format::RECORD_HEADER_LEN + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)) as u64
     }
 
-    /// Returns whether the record has a value that has not expired at this time, in milliseconds since 1970.
+    /// Returns whether the record has a value that has not expired at this Unix time, in milliseconds.
     pub fn is_present(&self, now_ms: u64) -> bool {
-        self.value.is_some() && (self.expiry_ms == 0 || self.expiry_ms > now_ms)
+        self.value.is_some() && !expiry::has_passed(self.expiry_ms, now_ms, 0)
     }
 }
 

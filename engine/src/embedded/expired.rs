@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use crate::core::Core;
+use crate::expiry::has_passed;
 use crate::keydir::DueCursor;
 use crate::keydir::table::Entry;
 use crate::record::Version;
@@ -64,7 +65,7 @@ impl<'a> Search<'a> {
             entries.iter().filter(|entry| entry.expires()).map(|entry| self.core.read_key_of(entry)).collect()
         };
         let records = self.core.read_at(self.partition, position, read).unwrap_or_default();
-        let expired = records.iter().filter(|record| (1..=self.now_ms).contains(&record.header.expiry_ms));
+        let expired = records.iter().filter(|record| has_passed(record.header.expiry_ms, self.now_ms, 0));
         let expired =
             Vec::from_iter(expired.map(|it| Expired { key: it.key().into(), version: it.header.version }));
         if expired.is_empty() {

@@ -97,7 +97,7 @@ pub(crate) fn get(core: &Core, key: &[u8]) -> Result<Option<(Bytes, Version)>, R
     let Some(stored) = core.find(key)? else { return Ok(None) };
     let (version, expiry_ms) = (stored.header.version, stored.header.expiry_ms);
     // Few keys expire: the clock is not read for the others.
-    let is_there = expiry_ms == 0 || expiry_ms > now_ms();
+    let is_there = expiry_ms == 0 || !crate::expiry::has_passed(expiry_ms, now_ms(), 0);
     Ok(stored.into_value().filter(|_| is_there).map(|value| (value, version)))
 }
 

@@ -18,7 +18,7 @@ mod timers;
 
 use std::borrow::Cow;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
@@ -149,6 +149,8 @@ pub(crate) struct Keydir {
     /// The era of each partition. It changes under the lock of its slice; an append reads it without.
     eras: Vec<AtomicU32>,
     figures: FileStats,
+    /// The milliseconds by which Unix time is ahead of the clock of the owner, who sets them.
+    unix_ahead_ms: AtomicI64,
 }
 
 impl Keydir {
@@ -161,6 +163,7 @@ impl Keydir {
             slices,
             eras: eras.iter().copied().map(AtomicU32::new).collect(),
             figures: FileStats::new(),
+            unix_ahead_ms: AtomicI64::new(0),
         }
     }
 

@@ -11,6 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use crate::expiry;
+
 /// Upper bound of the timers of a block.
 const BLOCK_TIMERS_MAX: usize = 128;
 /// Number of timers below which a block joins the one before it.
@@ -26,7 +28,7 @@ const UNDATED: u64 = u64::MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Timer {
     pub(crate) position: u64,
-    /// Milliseconds since 1970.
+    /// The expiry of the record. A search shows its time on the owner's clock.
     pub(crate) due_ms: u64,
 }
 
@@ -54,8 +56,8 @@ impl Block {
     }
 }
 
-fn earliest_of(timers: &[Timer]) -> u64 {
-    timers.iter().map(|timer| timer.due_ms).min().unwrap_or(UNDATED)
+fn earliest_of(timers: &[Timer], unix_ahead_ms: i64) -> u64 {
+    timers.iter().map(|timer| expiry::due_ms(timer.due_ms, unix_ahead_ms)).min().unwrap_or(UNDATED)
 }
 
 /// The timers of one partition. Without timers it allocates nothing.
@@ -70,6 +72,8 @@ pub(crate) struct Timers {
     undated: usize,
     /// Position at which the next search for undated timers begins.
     dating_from: u64,
+    /// The distance of Unix time from the owner's clock by which the blocks are sorted.
+    unix_ahead_ms: i64,
 }
 
 impl Timers {
@@ -126,6 +130,15 @@ impl Timers {
         found
     }
 
+    /// Sorts the blocks again if the distance has changed, because that moves the absolute expiries.
+    pub(crate) fn follow_unix_time(&mut self, ahead_ms: i64) {
+        if std::mem::replace(&mut self.unix_ahead_ms, ahead_ms) != ahead_ms {
+            for (&start, block) in &mut self.blocks {
+                block.set_earliest(earliest_of(&block.timers, ahead_ms), start, &mut self.by_time);
+            }
+        }
+    }
+
     /// Calls `show` with the timers that are due at `until_ms`, block by block, until it has shown `limit`.
     /// The first block of a search has the earliest timer. Returns the place of the next step; `None` after
     /// the last one. A search may miss the timers of blocks that change between its steps.
@@ -145,14 +158,15 @@ impl Timers {
                 break;
             }
             let block = self.blocks.get_mut(&start)?;
-            let earliest_ms = earliest_of(&block.timers);
+            let earliest_ms = earliest_of(&block.timers, self.unix_ahead_ms);
             if earliest_ms > noted_ms {
                 // If it is still due, the search meets it again at its right place.
                 block.set_earliest(earliest_ms, start, &mut self.by_time);
                 continue;
             }
-            for timer in block.timers.iter().filter(|timer| timer.due_ms <= until_ms) {
-                show(timer);
+            let timed = |it: &Timer| Timer { due_ms: expiry::due_ms(it.due_ms, self.unix_ahead_ms), ..*it };
+            for timer in block.timers.iter().map(timed).filter(|timer| timer.due_ms <= until_ms) {
+                show(&timer);
                 shown += 1;
             }
             passed = Some((noted_ms, start));
@@ -181,6 +195,7 @@ impl Timers {
                 block.timers.insert(at, Timer { position, due_ms });
             }
         }
+        let due_ms = expiry::due_ms(due_ms, self.unix_ahead_ms);
         if block.timers.len() > BLOCK_TIMERS_MAX {
             let timers = self.take_block(start);
             self.add_block(start, timers);
@@ -220,7 +235,7 @@ impl Timers {
             self.add_block(upper[0].position, upper);
             timers.shrink_to_fit();
         }
-        let earliest_ms = earliest_of(&timers);
+        let earliest_ms = earliest_of(&timers, self.unix_ahead_ms);
         self.by_time.insert((earliest_ms, start));
         self.blocks.insert(start, Block { earliest_ms, timers });
     }

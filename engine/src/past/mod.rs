@@ -176,7 +176,8 @@ impl Seen {
         let read =
             |(version, place): (Version, &Place)| spooled(version).map_or_else(|| place.read(core), Ok);
         // An expired record stays in place until its tombstone is ordered.
-        Ok(self.former_value().map(read).transpose()?.filter(|it| it.is_present(after_ms)))
+        let is_present = |it: &Record| it.value.is_some() && !core.keydir.has_expired(it.expiry_ms, after_ms);
+        Ok(self.former_value().map(read).transpose()?.filter(is_present))
     }
 }
 

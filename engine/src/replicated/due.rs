@@ -40,6 +40,12 @@ pub struct DuePage {
 }
 
 impl Store {
+    /// Sets the milliseconds by which Unix time is ahead of the owner's clock, which dates the
+    /// [absolute](crate::expiry) expiries. It is 0 after an opening.
+    pub fn set_unix_ahead_ms(&self, ahead_ms: i64) {
+        self.0.keydir.set_unix_ahead_ms(ahead_ms);
+    }
+
     /// Returns the figures of the live records that expire up to `until_ms`; `None` if there are none. The
     /// count ends soon after `counted_max`. Reads no disk.
     pub fn due(&self, partition: Partition, until_ms: u64, counted_max: u64) -> Option<Due> {
@@ -69,7 +75,9 @@ impl Store {
         for place in places {
             let Ok(records) = ahead.read(place, u64::MAX, Entry::expires) else { continue };
             let before = keys.len();
-            for stored in records.iter().filter(|stored| (1..=until_ms).contains(&stored.header.expiry_ms)) {
+            for stored in
+                records.iter().filter(|stored| keydir.has_expired(stored.header.expiry_ms, until_ms))
+            {
                 // Copied, so that a listed key does not keep its value in memory.
                 let key = Bytes::copy_from_slice(stored.key());
                 keys.push(KeyInfo {
@@ -84,7 +92,7 @@ impl Store {
                 keydir.date(partition, place.1, &Vec::from_iter(read));
             }
         }
-        keys.sort_unstable_by_key(|key| (key.expiry_ms, key.version));
+        keys.sort_by_cached_key(|key| (keydir.due_ms(key.expiry_ms), key.version));
         DuePage { keys, next }
     }
 
@@ -224,6 +232,25 @@ mod tests {
         let learned = std::iter::repeat_with(|| store.learn_expiries(partition, 10));
         assert_eq!(learned.take(20).sum::<usize>(), 300);
         assert_eq!(store.due(partition, 100, u64::MAX), Some(Due { records: 100, since_ms: 1 }));
+    }
+
+    #[test]
+    fn absolute_expiries_fall_due_by_unix_time_and_the_others_by_the_clock_of_the_owner() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, _) = Store::open(Options::new(directory.path())).unwrap();
+        let record = |version: u64| {
+            let expiry_ms = if version > 300 { crate::expiry::absolute(5_000).unwrap() } else { 5_000 };
+            let key = Bytes::from(format!("{{a}}{version}"));
+            Record { key, version, expiry_ms, user_flags: 0, value: Some(Bytes::new()) }
+        };
+        store.apply((1..=500).map(record).collect()).unwrap();
+        for (ahead_ms, until_ms, due) in
+            [(0, 4_999, 0), (0, 5_000, 500), (2_000, 3_000, 200), (2_000, 2_999, 0), (-2_000, 6_999, 300)]
+        {
+            store.set_unix_ahead_ms(ahead_ms);
+            let page = store.due_page(partition_of(b"{a}"), until_ms, DueCursor::default(), 1000);
+            assert_eq!(page.keys.len(), due, "at {until_ms} with {ahead_ms}");
+        }
     }
 
     #[test]

@@ -57,18 +57,25 @@ pub fn len(collection: &Collection<'_>) -> u64 {
     }
 }
 
-/// Returns the value of a record after the deadlines of its fields have moved.
-pub fn shifted_value(value: &Bytes, user_flags: u64, by: Correction) -> Bytes {
-    let has_moved = by != Correction::NONE && user_flags == Kind::Hash.flags();
-    let Some(mut head) = has_moved.then(|| Head::decode(value)).flatten() else { return value.clone() };
-    fields::shift_deadlines(&mut head.alarm_ms, &mut head.numbers, by);
+/// Returns the value of a record after a change of the times in its head, if it is a hash with deadlines.
+fn with_deadlines(value: &Bytes, user_flags: u64, change: impl FnOnce(&mut Head)) -> Bytes {
+    let head = (user_flags == Kind::Hash.flags()).then(|| Head::decode(value)).flatten();
+    let Some(mut head) = head.filter(|head| head.alarm_ms != 0) else { return value.clone() };
+    change(&mut head);
     head.encode()
 }
 
-/// Returns a record with Unix times, as programs outside the cluster get it.
+/// Returns the value of a record with Unix times, as programs outside the cluster get it.
+pub fn value_in_unix_time(value: &Bytes, user_flags: u64, correction: Correction) -> Bytes {
+    with_deadlines(value, user_flags, |head| {
+        fields::to_unix_time(&mut head.alarm_ms, &mut head.numbers, correction);
+    })
+}
+
+/// Does the same for a whole record.
 pub fn in_unix_time(record: &Record, correction: Correction) -> Record {
     Record {
-        value: record.value.as_ref().map(|value| shifted_value(value, record.user_flags, correction)),
+        value: record.value.as_ref().map(|value| value_in_unix_time(value, record.user_flags, correction)),
         expiry_ms: correction.to_unix_ms(record.expiry_ms),
         key: record.key.clone(),
         ..*record
@@ -76,10 +83,11 @@ pub fn in_unix_time(record: &Record, correction: Correction) -> Record {
 }
 
 /// Returns the entry to store for one with Unix times.
-pub fn in_cluster_time(entry: &NewEntry, correction: Correction) -> NewEntry {
+pub fn with_absolute_times(entry: &NewEntry, correction: Correction) -> NewEntry {
+    let change = |head: &mut Head| fields::to_absolute(&mut head.alarm_ms, &mut head.numbers, correction);
     NewEntry {
-        value: shifted_value(&entry.value, entry.user_flags, correction.reversed()),
-        expiry_ms: correction.to_cluster_ms(entry.expiry_ms),
+        value: with_deadlines(&entry.value, entry.user_flags, change),
+        expiry_ms: correction.absolute(entry.expiry_ms),
         user_flags: entry.user_flags,
     }
 }

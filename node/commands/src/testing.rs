@@ -14,6 +14,8 @@ pub struct Store {
     pub entries: BTreeMap<Bytes, Entry>,
     /// Cluster time, in milliseconds since 1970.
     pub now_ms: u64,
+    /// Its relation to Unix time.
+    pub correction: caskade_kv::Correction,
     /// The events of the last command, each as its name, a blank and its key.
     pub events: Vec<String>,
     /// The settings of its commands. Small pages make a deep tree of every collection.
@@ -55,7 +57,7 @@ impl Store {
             now_ms: self.now_ms,
             version: self.calls,
             value_bytes_max: 1 << 20,
-            correction: caskade_kv::Correction::NONE,
+            correction: self.correction,
         };
         let read = |key: &Bytes| Ok::<_, Failure>(self.entries.get(key).cloned());
         let done = conclude_with(function, &Transaction { watched: Vec::new(), steps }, &at, read).ok()?;

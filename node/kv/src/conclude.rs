@@ -273,8 +273,7 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
             Some(known) => known.entry.clone(),
             None => (self.read)(key).inspect(|entry| self.draft.add_read(key, entry.clone()))?,
         };
-        let now_ms = self.draft.at.now_ms;
-        if entry.as_ref().is_some_and(|entry| entry.expiry_ms != 0 && entry.expiry_ms <= now_ms) {
+        if entry.as_ref().is_some_and(|entry| self.draft.at.has_expired(entry.expiry_ms)) {
             self.draft.write(key, Effect::Remove);
             self.draft.note(key, [Event::Expired]);
             return Ok(None);
@@ -518,8 +517,7 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
         let mut written = 0;
         for (key, NewEntry { value, user_flags, expiry_ms }) in entries {
             let there = self.live(key)?.is_some();
-            let has_expired = *expiry_ms != 0 && *expiry_ms <= self.draft.at.now_ms;
-            if has_expired || there && !replace {
+            if self.draft.at.has_expired(*expiry_ms) || there && !replace {
                 continue;
             }
             let (value, user_flags, expiry_ms) = (value.clone(), *user_flags, *expiry_ms);

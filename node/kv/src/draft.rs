@@ -131,6 +131,11 @@ impl Draft {
         self.at.now_ms
     }
 
+    /// Returns whether the steps see a stored expiry as passed.
+    pub fn has_expired(&self, expiry_ms: u64) -> bool {
+        self.at.has_expired(expiry_ms)
+    }
+
     /// Lets the further steps see a later time.
     pub fn advance_to(&mut self, now_ms: u64) {
         self.at.now_ms = self.at.now_ms.max(now_ms);

@@ -20,9 +20,20 @@ pub struct At {
 }
 
 impl At {
-    /// Returns the cluster time of a deadline.
+    /// Returns the expiry to store for a deadline.
     pub(super) fn expiry_ms(&self, deadline: Deadline) -> u64 {
         self.correction.expiry_ms(deadline, self.now_ms)
+    }
+
+    /// Returns the cluster time of a stored expiry.
+    pub(super) fn due_ms(&self, expiry_ms: u64) -> u64 {
+        self.correction.due_ms(expiry_ms)
+    }
+
+    /// Returns whether a stored expiry has passed.
+    #[inline]
+    pub fn has_expired(&self, expiry_ms: u64) -> bool {
+        self.correction.has_expired(expiry_ms, self.now_ms)
     }
 }
 
@@ -30,7 +41,7 @@ impl At {
 pub(super) type Evaluated = Result<(Effect, Outcome), ActionError>;
 
 /// Returns the entry without its value.
-pub(super) fn meta(entry: &Entry, now_ms: u64) -> Meta {
+pub(super) fn meta(entry: &Entry, at: &At) -> Meta {
     let value_len = match entry.user_flags {
         flags if string::is_paged(flags) => string::len(&entry.value),
         flags if is_head(flags) => entry.value.len() as u64 + bytes_in_pages(&entry.value),
@@ -40,8 +51,8 @@ pub(super) fn meta(entry: &Entry, now_ms: u64) -> Meta {
         // Only a collection can exceed the field's limit.
         value_len: u32::try_from(value_len).unwrap_or(u32::MAX),
         user_flags: string::plain_flags(entry.user_flags),
-        expiry_ms: entry.expiry_ms,
-        now_ms,
+        expiry_ms: at.due_ms(entry.expiry_ms),
+        now_ms: at.now_ms,
         version: entry.version,
     }
 }
@@ -51,7 +62,7 @@ pub(super) fn expiry_of(policy: ExpiryPolicy, live: Option<&Entry>, at: &At) -> 
     match policy {
         ExpiryPolicy::Clear => Some(0),
         ExpiryPolicy::Keep => Some(live.map_or(0, |entry| entry.expiry_ms)),
-        ExpiryPolicy::Until(deadline) => Some(at.expiry_ms(deadline)).filter(|at_ms| *at_ms > at.now_ms),
+        ExpiryPolicy::Until(deadline) => Some(at.expiry_ms(deadline)).filter(|ms| at.due_ms(*ms) > at.now_ms),
     }
 }
 

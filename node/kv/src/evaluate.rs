@@ -25,8 +25,7 @@ use super::{
 /// # Errors
 /// [`ActionError`] if the action is not possible on the present value; the caller must then write nothing.
 pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated {
-    let now_ms = at.now_ms;
-    let live = current.filter(|entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms);
+    let live = current.filter(|entry| !at.has_expired(entry.expiry_ms));
     if live.is_some_and(|entry| is_head(entry.user_flags)) && !action.takes_any_type() {
         return Err(ActionError::WrongType);
     }
@@ -36,7 +35,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
             (Effect::Nothing, Outcome::Entry(live.cloned()))
         }
         Action::Stamp { with_value } => (Effect::Nothing, Stamped::outcome(live, *with_value)),
-        Action::Inspect => (Effect::Nothing, Outcome::Meta(live.map(|entry| meta(entry, now_ms)))),
+        Action::Inspect => (Effect::Nothing, Outcome::Meta(live.map(|entry| meta(entry, at)))),
         Action::Set { value, user_flags, expiry, condition, return_old } => {
             let old = live.filter(|_| *return_old).cloned();
             if !condition.holds(live.map(|entry| &entry.value)) {
@@ -61,9 +60,12 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
             Some(_) => return evaluate(action, current, at),
         },
         Action::Expire(deadline, condition) => {
-            let at_ms = at.expiry_ms(*deadline);
+            let expiry_ms = at.expiry_ms(*deadline);
             match live {
-                Some(entry) if may_expire(*condition, entry, at_ms) => expire(at_ms, live, now_ms),
+                Some(entry) if may_expire(*condition, at.due_ms(entry.expiry_ms), at.due_ms(expiry_ms)) => {
+                    let is_past = at.due_ms(expiry_ms) <= at.now_ms;
+                    (if is_past { Effect::Remove } else { rewrite(entry, expiry_ms) }, Outcome::Changed(true))
+                }
                 _ => (Effect::Nothing, Outcome::Changed(false)),
             }
         }
@@ -113,14 +115,6 @@ fn rewrite(entry: &Entry, expiry_ms: u64) -> Effect {
     Effect::Write { value: entry.value.clone(), user_flags: entry.user_flags, expiry_ms }
 }
 
-fn expire(at_ms: u64, live: Option<&Entry>, now_ms: u64) -> (Effect, Outcome) {
-    match live {
-        None => (Effect::Nothing, Outcome::Changed(false)),
-        Some(_) if at_ms <= now_ms => (Effect::Remove, Outcome::Changed(true)),
-        Some(entry) => (rewrite(entry, at_ms), Outcome::Changed(true)),
-    }
-}
-
 fn add(delta: i64, live: Option<&Entry>) -> Result<(Effect, Outcome), ActionError> {
     let (before, user_flags, expiry_ms) = match live {
         None => (0, 0, 0),
@@ -134,15 +128,15 @@ fn add(delta: i64, live: Option<&Entry>) -> Result<(Effect, Outcome), ActionErro
     Ok((Effect::Write { value, user_flags, expiry_ms }, Outcome::Integer(sum)))
 }
 
-fn may_expire(condition: ExpireCondition, entry: &Entry, at_ms: u64) -> bool {
-    let expires = entry.expiry_ms != 0;
+fn may_expire(condition: ExpireCondition, former_ms: u64, at_ms: u64) -> bool {
+    let expires = former_ms != 0;
     match condition {
         ExpireCondition::Always => true,
         ExpireCondition::None => !expires,
         ExpireCondition::Some => expires,
-        ExpireCondition::Later => expires && at_ms > entry.expiry_ms,
-        ExpireCondition::Sooner => !expires || at_ms < entry.expiry_ms,
-        ExpireCondition::SoonerThanSome => expires && at_ms < entry.expiry_ms,
+        ExpireCondition::Later => expires && at_ms > former_ms,
+        ExpireCondition::Sooner => !expires || at_ms < former_ms,
+        ExpireCondition::SoonerThanSome => expires && at_ms < former_ms,
     }
 }
 

@@ -1,6 +1,7 @@
 //! The expiry that an action gives a key. Nodes exchange these enumerations in bincode: after the first
 //! release, new variants are added at their end.
 
+use caskade_engine::expiry;
 use serde::{Deserialize, Serialize};
 
 /// Effect of a write on the key's expiry.
@@ -14,7 +15,7 @@ pub enum ExpiryPolicy {
     Until(Deadline),
 }
 
-/// A moment as a client names it. Only the primary converts it to cluster time, when it orders the write. The
+/// A moment as a client names it. Only the primary converts it to an expiry, when it orders the write. The
 /// clock of the entry node has no influence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Deadline {
@@ -38,44 +39,69 @@ impl Deadline {
     }
 }
 
-/// The milliseconds by which Unix time, which clients see, is ahead of cluster time, which records hold. It
-/// is 0 unless the wall clocks were set while the cluster ran; see `docs/cluster-time.md`.
+/// The relation of Unix time, which clients see, to cluster time; see `docs/cluster-time.md`.
+///
+/// A stored expiry is a cluster time if it was given as a TTL, and else [absolute](caskade_engine::expiry).
+/// So no code may compare one before it has passed [`Correction::due_ms`] or [`Correction::to_unix_ms`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Correction(pub i64);
+pub struct Correction {
+    /// The milliseconds by which Unix time is ahead; 0 unless the wall clocks were set while the cluster ran.
+    pub ahead_ms: i64,
+    /// Whether new expiries may be absolute. Nodes of peer protocol 6 would never let them pass.
+    pub stores_absolute: bool,
+}
 
 impl Correction {
-    /// No difference.
-    pub const NONE: Self = Self(0);
+    /// One clock, whose times are stored as they are.
+    pub const NONE: Self = Self { ahead_ms: 0, stores_absolute: false };
 
-    /// Returns the correction that takes this one back.
-    #[must_use]
-    pub fn reversed(self) -> Self {
-        Self(self.0.saturating_neg())
-    }
-
-    /// Returns the Unix time of a cluster time. 0 means "none" and stays, and no other time becomes 0.
+    /// Returns the Unix time of a cluster time, or of a stored expiry. Only 0, which means "none", gives 0.
     #[inline]
     pub fn to_unix_ms(self, cluster_ms: u64) -> u64 {
-        if self == Self::NONE || cluster_ms == 0 {
-            return cluster_ms;
-        }
-        cluster_ms.saturating_add_signed(self.0).clamp(1, Deadline::AT_MS_MAX)
+        expiry::unix_ms(cluster_ms).unwrap_or_else(|| shifted(cluster_ms, self.ahead_ms))
     }
 
-    /// Does the opposite.
+    /// Returns the cluster time of a Unix time.
     #[inline]
     pub fn to_cluster_ms(self, unix_ms: u64) -> u64 {
-        self.reversed().to_unix_ms(unix_ms)
+        shifted(unix_ms, self.ahead_ms.saturating_neg())
     }
 
-    /// Returns the cluster time of the deadline of a write that is ordered at the cluster time `now_ms`.
+    /// Returns the expiry to store for a Unix time.
+    #[inline]
+    pub fn absolute(self, unix_ms: u64) -> u64 {
+        let absolute = expiry::absolute(unix_ms).filter(|_| self.stores_absolute);
+        absolute.unwrap_or_else(|| self.to_cluster_ms(unix_ms.min(Deadline::AT_MS_MAX)))
+    }
+
+    /// Returns the expiry to store for the deadline of a write that is ordered at the cluster time `now_ms`.
     #[inline]
     pub fn expiry_ms(self, deadline: Deadline, now_ms: u64) -> u64 {
         match deadline {
-            Deadline::At(unix_ms) => self.to_cluster_ms(unix_ms),
+            Deadline::At(unix_ms) => self.absolute(unix_ms),
             Deadline::In(_) => deadline.at_ms(now_ms),
         }
     }
+
+    /// Returns the cluster time of a stored expiry.
+    #[inline]
+    pub fn due_ms(self, expiry_ms: u64) -> u64 {
+        expiry::due_ms(expiry_ms, self.ahead_ms)
+    }
+
+    /// Returns whether a stored expiry has passed at a cluster time.
+    #[inline]
+    pub fn has_expired(self, expiry_ms: u64, now_ms: u64) -> bool {
+        expiry::has_passed(expiry_ms, now_ms, self.ahead_ms)
+    }
+}
+
+#[inline]
+fn shifted(time_ms: u64, by_ms: i64) -> u64 {
+    if by_ms == 0 || time_ms == 0 {
+        return time_ms;
+    }
+    time_ms.saturating_add_signed(by_ms).clamp(1, Deadline::AT_MS_MAX)
 }
 
 /// Flags and expiry of a key that an action creates.

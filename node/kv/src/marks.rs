@@ -71,8 +71,9 @@ impl Fetch {
 
     /// Returns whether a value with this expiry is to be recached. As in memcached, whole seconds count.
     fn is_due(&self, expiry_ms: u64, at: &At) -> bool {
-        let left_ms = expiry_ms.saturating_sub(at.now_ms).div_ceil(1000) * 1000;
-        expiry_ms != 0 && self.recache.is_some_and(|until| at.now_ms + left_ms < at.expiry_ms(until))
+        let left_ms = at.due_ms(expiry_ms).saturating_sub(at.now_ms).div_ceil(1000) * 1000;
+        expiry_ms != 0
+            && self.recache.is_some_and(|until| at.now_ms + left_ms < at.due_ms(at.expiry_ms(until)))
     }
 
     fn write(&self, entry: Entry, won: bool, at: &At) -> (Effect, Outcome) {
@@ -83,7 +84,7 @@ impl Fetch {
     }
 
     fn answer(&self, entry: Entry, at: &At) -> Outcome {
-        if self.value { Outcome::Entry(Some(entry)) } else { Outcome::Meta(Some(meta(&entry, at.now_ms))) }
+        if self.value { Outcome::Entry(Some(entry)) } else { Outcome::Meta(Some(meta(&entry, at))) }
     }
 }
 

@@ -47,7 +47,7 @@ fn record(dumped: &DumpedRecord) -> Value {
         "key": json_bytes(&record.key),
         "value": record.value.as_deref().map(json_bytes),
         "version": record.version,
-        "expiry_ms": record.expiry_ms,
+        "expiry_ms": caskade_engine::expiry::due_ms(record.expiry_ms, 0),
         "user_flags": record.user_flags,
         "bound": dumped.bound,
         "partition": dumped.partition,

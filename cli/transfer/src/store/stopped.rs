@@ -70,7 +70,7 @@ impl State {
         let partitions = all_partitions().zip(&state.partitions);
         Ok(Self {
             databases: Numbering::decode(&document(DocumentName::DATABASES)).context(unknown)?.databases,
-            correction: Correction(state.correction_ms()),
+            correction: Correction { ahead_ms: state.correction_ms(), ..Correction::NONE },
             libraries,
             in_sync: partitions.filter(|(_, it)| it.is_in_sync(node)).map(|(number, _)| number).collect(),
         })

@@ -30,7 +30,7 @@ fn check_invariants(timers: &Timers) {
         let least = if *start == 0 { 0 } else { BLOCK_TIMERS_MIN };
         assert!((least..=BLOCK_TIMERS_MAX).contains(&block.timers.len()));
         assert!(block.timers.capacity() <= block.timers.len() + 2 * GROWTH);
-        assert!(block.earliest_ms <= earliest_of(&block.timers));
+        assert!(block.earliest_ms <= earliest_of(&block.timers, 0));
         assert!(block.timers.iter().all(|timer| timers.has(timer.position)));
     }
     let all = timers.blocks.values().flat_map(|block| &block.timers);
@@ -51,7 +51,7 @@ fn check(timers: &mut Timers, model: &BTreeMap<(u64, u64), u64>, until_ms: u64) 
     assert_eq!(timers.blocks.values().map(|block| block.timers.len()).sum::<usize>(), wanted.len());
     wanted.retain(|timer| timer.due_ms <= until_ms);
     let (mut found, _) = search(timers, until_ms, 50);
-    assert_eq!(earliest_of(&found[..found.len().min(BLOCK_TIMERS_MAX)]), earliest_of(&wanted));
+    assert_eq!(earliest_of(&found[..found.len().min(BLOCK_TIMERS_MAX)], 0), earliest_of(&wanted, 0));
     found.sort_by_key(|timer| timer.position);
     assert_eq!(found, wanted);
 }

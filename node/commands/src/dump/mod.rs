@@ -91,7 +91,7 @@ fn dump(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
         return Ok(Reply::Bulk(payload::encode(&entry.value, entry.user_flags).into()));
     };
     let mut collection = view.open_or_create(key, kind)?;
-    fields::shift_deadlines(&mut collection.alarm_ms, &mut collection.numbers, view.correction());
+    fields::to_unix_time(&mut collection.alarm_ms, &mut collection.numbers, view.correction());
     let len = content::len(&collection);
     if len > ELEMENTS_MAX
         || collection.bytes() > RESTORED_BYTES_MAX
@@ -178,15 +178,15 @@ fn restore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     }
     let (mut collection, correction) = (view.create(key, kind), view.correction());
     each_element(dump, |element| match element {
-        Element::Field { name, value, expiry_ms } => match correction.to_cluster_ms(expiry_ms) {
-            expiry_ms if (1..=now_ms).contains(&expiry_ms) => Ok(()),
+        Element::Field { name, value, expiry_ms } => match correction.absolute(expiry_ms) {
+            expiry_ms if correction.has_expired(expiry_ms, now_ms) => Ok(()),
             expiry_ms => content::add(&mut collection, Element::Field { name, value, expiry_ms }),
         },
         element => content::add(&mut collection, element),
     })?;
     collection.expiry_ms = deadline.map_or(0, |deadline| correction.expiry_ms(deadline, now_ms));
     let was_present = view.remove(key)?;
-    if !(collection.has_ended() || (1..=now_ms).contains(&collection.expiry_ms)) {
+    if !(collection.has_ended() || correction.has_expired(collection.expiry_ms, now_ms)) {
         view.save(collection, &[Event::Restore])?;
     } else if was_present {
         view.notify(key, Event::Delete);

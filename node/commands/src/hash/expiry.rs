@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use caskade_kv::collection::Collection;
-use caskade_kv::{Event, Reply, Stop, View};
+use caskade_kv::{Correction, Event, Reply, Stop, View};
 
 use super::options::{self, Change, Options, plain_fields};
 use super::{fields, value_reply};
@@ -13,16 +13,37 @@ const NO_FIELD: Reply = Reply::Integer(-2);
 /// The reply for a field without a deadline.
 const NO_DEADLINE: Reply = Reply::Integer(-1);
 
+/// The time of a command.
+#[derive(Clone, Copy)]
+struct Now {
+    cluster_ms: u64,
+    correction: Correction,
+}
+
+impl Now {
+    fn of(view: &View<'_>) -> Self {
+        Self { cluster_ms: view.now_ms(), correction: view.correction() }
+    }
+
+    /// Returns whether a new expiry of a field has passed.
+    fn has_passed(self, hash: &mut Collection<'_>, expiry_ms: u64) -> Result<bool, Stop> {
+        let at_ms = fields::comparable(hash, expiry_ms, self.correction);
+        let now_ms = fields::comparable(hash, self.cluster_ms, self.correction);
+        fields::clear_way(hash, at_ms, now_ms)?;
+        Ok(fields::is_past(hash, at_ms, now_ms))
+    }
+}
+
 /// Changes the deadline of a live field, or removes the field if the new one is past. Returns the event of
 /// what has changed.
-fn apply(hash: &mut Collection<'_>, name: &[u8], change: Change, now_ms: u64) -> Result<Option<Event>, Stop> {
+fn apply(hash: &mut Collection<'_>, name: &[u8], change: Change, now: Now) -> Result<Option<Event>, Stop> {
     match change {
         Change::Keep => Ok(None),
         Change::Remove => Ok(fields::persist(hash, name)?.then_some(Event::HPersist)),
-        Change::To(at_ms) if fields::is_past(hash, at_ms, now_ms) => {
+        Change::To(at_ms) if now.has_passed(hash, at_ms)? => {
             fields::remove(hash, name).map(|_| Some(Event::HDel))
         }
-        Change::To(at_ms) => fields::expire(hash, name, at_ms).map(|()| Some(Event::HExpire)),
+        Change::To(at_ms) => fields::expire(hash, name, at_ms, now.correction).map(|()| Some(Event::HExpire)),
     }
 }
 
@@ -47,7 +68,8 @@ fn for_each(
 }
 
 pub(super) fn hexpire(args: &[Bytes], view: &mut View<'_>, unit: Unit) -> Result<Reply, Stop> {
-    let (hash, now_ms) = (fields::open_or_create(view, arg(args, 1))?, view.now_ms());
+    let hash = fields::open_or_create(view, arg(args, 1))?;
+    let now = Now::of(view);
     let at_ms = options::deadline(unit, arg(args, 2), arg(args, 0), view)?;
     let (condition, names) = options::condition_and_fields(args.get(3..).unwrap_or_default())?;
     for_each(view, hash, names, |hash, name| {
@@ -55,10 +77,12 @@ pub(super) fn hexpire(args: &[Bytes], view: &mut View<'_>, unit: Unit) -> Result
             return Ok((NO_FIELD, None));
         }
         let former_ms = fields::deadline(hash, name)?;
-        if condition.is_some_and(|condition| !condition.allows(former_ms, at_ms)) {
+        if condition.is_some_and(|condition| {
+            !condition.allows(former_ms, fields::comparable(hash, at_ms, now.correction))
+        }) {
             return Ok((number(0), None));
         }
-        let event = apply(hash, name, Change::To(at_ms), now_ms)?;
+        let event = apply(hash, name, Change::To(at_ms), now)?;
         Ok((number(if event == Some(Event::HDel) { 2 } else { 1 }), event))
     })
 }
@@ -102,16 +126,17 @@ pub(super) fn hgetdel(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop
 }
 
 pub(super) fn hgetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
-    let (hash, now_ms) = (fields::open_or_create(view, arg(args, 1))?, view.now_ms());
+    let hash = fields::open_or_create(view, arg(args, 1))?;
+    let now = Now::of(view);
     let options = Options::read(args, false, view)?;
     for_each(view, hash, options.fields, |hash, name| {
         let Some(value) = fields::get(hash, name)? else { return Ok((Reply::Null, None)) };
-        Ok((Reply::Bulk(value), apply(hash, name, options.change, now_ms)?))
+        Ok((Reply::Bulk(value), apply(hash, name, options.change, now)?))
     })
 }
 
 pub(super) fn hsetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
-    let now_ms = view.now_ms();
+    let now = Now::of(view);
     let options = Options::read(args, true, view)?;
     let (mut hash, (pairs, _)) = (fields::open_or_create(view, arg(args, 1))?, options.fields.as_chunks());
     fields::preload_for_change(&hash, pairs.iter().map(|[name, _]| name))?;
@@ -133,7 +158,7 @@ pub(super) fn hsetex(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop>
     if let Change::To(_) = options.change {
         let (mut hash, mut event) = (fields::open_or_create(view, arg(args, 1))?, None);
         for [name, _] in pairs {
-            event = apply(&mut hash, name, options.change, now_ms)?;
+            event = apply(&mut hash, name, options.change, now)?;
         }
         fields::save(view, hash, event.as_slice())?;
     }

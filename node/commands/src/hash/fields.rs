@@ -11,8 +11,12 @@
 //! up to that deadline *dead* at once. Dead fields are absent to every command, and are removed from the
 //! trees in bounded steps. Invariants: the dead fields are the first ones of tree 2. A saved hash has a live
 //! field. Its alarm is due while it has dead fields, and else is its first deadline.
+//!
+//! Tree 2 has one order, so all deadlines of a hash are of one kind. From the first absolute one until the
+//! last is gone, they are all [absolute](caskade_engine::expiry), and so are the times in the head.
 
 use bytes::Bytes;
+use caskade_engine::expiry;
 use caskade_kv::collection::{Collection, Element, Item, Kind, NUMBERS};
 use caskade_kv::{Correction, Event, Flaw, Reply, Stop, View};
 
@@ -40,10 +44,16 @@ const REMOVED_BY_ALARM_MAX: u64 = 256;
 
 fn decode(hash: &Collection<'_>, bytes: &[u8]) -> Result<u64, Stop> {
     let stored_ms = u64::from_be_bytes(*bytes.first_chunk().ok_or(Stop::Damaged)?);
-    Ok(stored_ms.saturating_add_signed(hash.numbers[SHIFT].cast_signed()))
+    let deadline_ms = stored_ms.saturating_add_signed(hash.numbers[SHIFT].cast_signed());
+    if is_absolute(hash.alarm_ms) {
+        expiry::absolute(deadline_ms).ok_or(Stop::Damaged)
+    } else {
+        Ok(deadline_ms)
+    }
 }
 
 fn encode(hash: &Collection<'_>, deadline_ms: u64) -> [u8; 8] {
+    let deadline_ms = expiry::unix_ms(deadline_ms).unwrap_or(deadline_ms);
     deadline_ms.saturating_sub_signed(hash.numbers[SHIFT].cast_signed()).to_be_bytes()
 }
 
@@ -51,15 +61,45 @@ fn index_key(deadline: &[u8], name: &[u8]) -> Vec<u8> {
     [deadline, name].concat()
 }
 
-/// Moves all deadlines of a collection by changing only its head, so that its pages keep their checksums.
-pub(crate) fn shift_deadlines(alarm_ms: &mut u64, numbers: &mut [u64; NUMBERS], by: Correction) {
+fn is_absolute(deadline_ms: u64) -> bool {
+    expiry::unix_ms(deadline_ms).is_some()
+}
+
+fn convert_times(alarm_ms: &mut u64, numbers: &mut [u64; NUMBERS], convert: impl Fn(u64) -> u64) {
     // Only a hash with deadlines has an alarm.
     if *alarm_ms != 0 {
-        *alarm_ms = by.to_unix_ms(*alarm_ms);
-        numbers[DEAD_UNTIL] = by.to_unix_ms(numbers[DEAD_UNTIL]);
-        numbers[NEXT_DEADLINE] = by.to_unix_ms(numbers[NEXT_DEADLINE]);
-        numbers[SHIFT] = numbers[SHIFT].wrapping_add_signed(by.0);
+        *alarm_ms = convert(*alarm_ms);
+        numbers[DEAD_UNTIL] = convert(numbers[DEAD_UNTIL]);
+        numbers[NEXT_DEADLINE] = convert(numbers[NEXT_DEADLINE]);
     }
+}
+
+/// Makes the stored deadlines of a collection plain Unix times. Only its head changes, so that its pages keep
+/// their checksums.
+pub(crate) fn to_unix_time(alarm_ms: &mut u64, numbers: &mut [u64; NUMBERS], correction: Correction) {
+    if *alarm_ms != 0 && !is_absolute(*alarm_ms) {
+        numbers[SHIFT] = numbers[SHIFT].wrapping_add_signed(correction.ahead_ms);
+    }
+    convert_times(alarm_ms, numbers, |ms| correction.to_unix_ms(ms));
+}
+
+/// Makes deadlines that are plain Unix times absolute ones, in the same way.
+pub(crate) fn to_absolute(alarm_ms: &mut u64, numbers: &mut [u64; NUMBERS], correction: Correction) {
+    convert_times(alarm_ms, numbers, |ms| correction.absolute(ms));
+}
+
+/// Returns a cluster time or a stored expiry in the form in which it compares with the hash's deadlines.
+pub(super) fn comparable(hash: &Collection<'_>, time_ms: u64, correction: Correction) -> u64 {
+    if !is_absolute(hash.alarm_ms) {
+        return correction.due_ms(time_ms);
+    }
+    // A copy may get such a hash before it has learnt of the protocol.
+    Correction { stores_absolute: true, ..correction }.absolute(correction.to_unix_ms(time_ms))
+}
+
+/// Returns the time of a command in that form.
+fn now_ms(hash: &Collection<'_>, view: &View<'_>) -> u64 {
+    comparable(hash, view.now_ms(), view.correction())
 }
 
 /// Returns the number of the stored fields whose deadline is before a time.
@@ -111,8 +151,8 @@ pub(super) fn get(hash: &Collection<'_>, name: &[u8]) -> Result<Option<Bytes>, S
 }
 
 /// Returns the value of a field whose deadline is not past. Open the hash by [`open`].
-pub(crate) fn field(hash: &Collection<'_>, name: &[u8], now_ms: u64) -> Result<Option<Bytes>, Stop> {
-    let has_expired = deadline(hash, name)?.is_some_and(|at_ms| is_past(hash, at_ms, now_ms));
+pub(crate) fn field(hash: &Collection<'_>, name: &[u8], view: &View<'_>) -> Result<Option<Bytes>, Stop> {
+    let has_expired = deadline(hash, name)?.is_some_and(|at_ms| is_past(hash, at_ms, now_ms(hash, view)));
     if has_expired { Ok(None) } else { hash.trees[VALUES].map_get(name) }
 }
 
@@ -161,9 +201,30 @@ pub(super) fn persist(hash: &mut Collection<'_>, name: &[u8]) -> Result<bool, St
     Ok(true)
 }
 
-/// Gives a live field a deadline that is not past.
-pub(super) fn expire(hash: &mut Collection<'_>, name: &[u8], deadline_ms: u64) -> Result<(), Stop> {
+/// Gives a live field an expiry of either kind that is not past.
+pub(super) fn expire(
+    hash: &mut Collection<'_>,
+    name: &[u8],
+    expiry_ms: u64,
+    correction: Correction,
+) -> Result<(), Stop> {
     persist(hash, name)?;
+    if is_absolute(expiry_ms) {
+        to_unix_time(&mut hash.alarm_ms, &mut hash.numbers, correction);
+        to_absolute(&mut hash.alarm_ms, &mut hash.numbers, correction);
+        return add_deadline(hash, name, expiry_ms);
+    }
+    add_deadline(hash, name, comparable(hash, expiry_ms, correction))
+}
+
+/// Removes all dead fields if they would make a new deadline count as past, because the wall clocks were set
+/// back since they died.
+pub(super) fn clear_way(hash: &mut Collection<'_>, deadline_ms: u64, now_ms: u64) -> Result<(), Stop> {
+    let is_barred = is_absolute(now_ms) && now_ms < deadline_ms && deadline_ms <= hash.numbers[DEAD_UNTIL];
+    if is_barred { reap(hash, now_ms, u64::MAX) } else { Ok(()) }
+}
+
+fn add_deadline(hash: &mut Collection<'_>, name: &[u8], deadline_ms: u64) -> Result<(), Stop> {
     let bytes = encode(hash, deadline_ms);
     hash.trees[DEADLINES].map_insert(name, &bytes)?;
     hash.trees[BY_DEADLINE].insert(&index_key(&bytes, name), &[])?;
@@ -224,8 +285,9 @@ fn reap(hash: &mut Collection<'_>, now_ms: u64, removed_max: u64) -> Result<(), 
 /// Opens the hash of a key. If fields are due, first writes that they have expired.
 pub(crate) fn open<'a>(view: &mut View<'a>, key: &Bytes) -> Result<Option<Collection<'a>>, Stop> {
     match view.open(key, Kind::Hash)? {
-        Some(mut hash) if has_due_fields(&hash, view.now_ms()) => {
-            reap(&mut hash, view.now_ms(), REMOVED_BY_COMMAND_MAX)?;
+        Some(mut hash) if has_due_fields(&hash, now_ms(&hash, view)) => {
+            let now_ms = now_ms(&hash, view);
+            reap(&mut hash, now_ms, REMOVED_BY_COMMAND_MAX)?;
             if Flaw::HideExpiredField.is_planted() {
                 return Ok(Some(hash).filter(|hash| !hash.has_ended()));
             }
@@ -250,9 +312,10 @@ pub(super) fn save(view: &mut View<'_>, mut hash: Collection<'_>, events: &[Even
 /// Answers the alarm of a key: expires the due fields, and removes some dead ones. The key may have been
 /// removed or replaced since the alarm was set.
 pub(crate) fn answer_alarm(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
-    let (key, now_ms) = (arg(args, 1), view.now_ms());
+    let key = arg(args, 1);
     if view.get(key)?.is_some_and(|entry| entry.user_flags == Kind::Hash.flags())
         && let Some(mut hash) = view.open(key, Kind::Hash)?
+        && let now_ms = now_ms(&hash, view)
         && (1..=now_ms).contains(&hash.alarm_ms)
     {
         let event = has_due_fields(&hash, now_ms).then_some(Event::HExpired);
@@ -274,10 +337,11 @@ pub(crate) fn elements<'c>(hash: &'c Collection<'_>) -> Elements<'c> {
     Box::new(live(hash, order::items(hash)).map(move |item| item.and_then(element)))
 }
 
-/// Adds a field to a hash that is being built, and rejects one that it has. `expiry_ms`: 0 for none.
+/// Adds a field to a hash that is being built, and rejects one that it has. `expiry_ms`: 0 for none; all
+/// others must be of one kind.
 pub(crate) fn add(hash: &mut Collection<'_>, name: &[u8], value: &[u8], expiry_ms: u64) -> Result<(), Stop> {
     if !put(hash, name, value)? {
         return Err(unfitting());
     }
-    if expiry_ms == 0 { Ok(()) } else { expire(hash, name, expiry_ms) }
+    if expiry_ms == 0 { Ok(()) } else { add_deadline(hash, name, expiry_ms) }
 }

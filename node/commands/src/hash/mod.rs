@@ -216,9 +216,9 @@ fn read(args: &[Bytes], view: &mut View<'_>) -> Result<Option<Bytes>, Stop> {
 }
 
 fn hmget(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
-    let (hash, now_ms) = (open_or_create(view, arg(args, 1))?, view.now_ms());
+    let hash = open_or_create(view, arg(args, 1))?;
     fields::preload(&hash, args.iter().skip(2))?;
-    let replies = args.iter().skip(2).map(|name| field(&hash, name, now_ms).map(value_reply));
+    let replies = args.iter().skip(2).map(|name| field(&hash, name, view).map(value_reply));
     replies.collect::<Result<_, _>>().map(Reply::Array)
 }
 

@@ -23,7 +23,7 @@ pub(super) fn plain_fields(args: &[Bytes]) -> Result<&[Bytes], Stop> {
     }
 }
 
-/// Parses a deadline, and returns its cluster time. It may be past.
+/// Parses a deadline, and returns the expiry to store. It may be past.
 pub(super) fn deadline(unit: Unit, text: &[u8], command: &Bytes, view: &View<'_>) -> Result<u64, Stop> {
     let number = u64::try_from(integer(text)?).map_err(|_| "ERR invalid expire time, must be >= 0")?;
     let (factor, origin_ms) = scale(unit, view.unix_ms());
@@ -31,7 +31,10 @@ pub(super) fn deadline(unit: Unit, text: &[u8], command: &Bytes, view: &View<'_>
     if at_ms > DEADLINE_MS_MAX {
         return Err(invalid_expiry(&String::from_utf8_lossy(command)));
     }
-    Ok(view.correction().to_cluster_ms(at_ms))
+    Ok(match unit {
+        Unit::Seconds | Unit::Millis => view.correction().to_cluster_ms(at_ms),
+        Unit::UnixSeconds | Unit::UnixMillis => view.correction().absolute(at_ms),
+    })
 }
 
 /// Returns the milliseconds of a unit, and the time from which it counts.

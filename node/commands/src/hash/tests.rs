@@ -24,14 +24,14 @@ fn alarm(store: &Store) -> Option<(Bytes, u64)> {
 
 /// Answers the alarm as a primary does, if it is due. Returns the bytes that this wrote.
 fn answer(store: &mut Store) -> Option<usize> {
-    let (alarm, _) = alarm(store).filter(|(_, at_ms)| *at_ms <= store.now_ms)?;
+    let (alarm, _) = alarm(store).filter(|(_, at_ms)| store.correction.has_expired(*at_ms, store.now_ms))?;
     let transaction = answer_alarm(alarm.clone(), store.entries[&alarm].value.clone(), store.tuning);
     store.calls += 1;
     let at = At {
         now_ms: store.now_ms,
         version: store.calls,
         value_bytes_max: 1 << 20,
-        correction: Correction::NONE,
+        correction: store.correction,
     };
     let read = |key: &Bytes| Ok::<_, Failure>(store.entries.get(key).cloned());
     let mut written = 0;
@@ -88,11 +88,15 @@ fn step(model: &mut Model, now_ms: u64, (choice, first, count): (u8, u64, u64)) 
     }
 }
 
-/// Shifts all times, as a restore into a cluster with another correction does.
+fn ahead(ahead_ms: i64) -> Correction {
+    Correction { ahead_ms, stores_absolute: true }
+}
+
+/// Shifts all times, as a backup of a cluster with a correction does.
 fn move_to_other_clock(store: &mut Store, model: &mut Model, by: Correction) {
     store.now_ms = by.to_unix_ms(store.now_ms);
     for entry in store.entries.values_mut() {
-        entry.value = crate::content::shifted_value(&entry.value, entry.user_flags, by);
+        entry.value = crate::content::value_in_unix_time(&entry.value, entry.user_flags, by);
         entry.expiry_ms = by.to_unix_ms(entry.expiry_ms);
     }
     model.values_mut().filter_map(|field| field.1.as_mut()).for_each(|ms| *ms = by.to_unix_ms(*ms));
@@ -115,7 +119,7 @@ proptest! {
         for (choice, waited_ms, alarms) in steps {
             store.now_ms += waited_ms;
             if let 1 | 2 = alarms {
-                move_to_other_clock(&mut store, &mut model, Correction(if alarms == 1 { 9 } else { -7 }));
+                move_to_other_clock(&mut store, &mut model, ahead(if alarms == 1 { 9 } else { -7 }));
             }
             let now_ms = store.now_ms;
             let is_live = |_: &String, field: &mut (i64, Option<u64>)|
@@ -210,4 +214,46 @@ fn hash_commands_have_the_replies_and_events_of_redis() {
         assert_eq!((store.show(line), store.events.join(", ")), (reply.into(), events.into()), "{line}");
     }
     assert!(store.entries.is_empty());
+}
+
+#[test]
+fn absolute_deadlines_keep_their_time_at_a_correction_and_relative_ones_their_length() {
+    let mut store = Store { correction: ahead(1000), ..store(64) };
+    for key in ["relative", "absolute", "mixed"] {
+        store.run(&format!("HSET {key} a 1 b 2 kept 3"));
+    }
+    store.run("HPEXPIRE relative 5000 FIELDS 2 a b");
+    store.run("HPEXPIREAT absolute 7000 FIELDS 2 a b");
+    store.run("HPEXPIRE mixed 4000 FIELDS 1 a");
+    store.run("HPEXPIREAT mixed 7000 FIELDS 1 b");
+    assert_eq!(store.show("HPEXPIRE mixed 4500 GT FIELDS 2 a b"), "[1 0]");
+    assert_eq!(store.show("HPEXPIREAT relative 7001 LT FIELDS 1 a"), "[0]");
+
+    store.correction = ahead(3000);
+    assert_eq!(store.show("HPTTL relative FIELDS 2 a b"), "[5000 5000]");
+    assert_eq!(store.show("HPEXPIRETIME absolute FIELDS 2 a b"), "[7000 7000]");
+    assert_eq!(store.show("HPEXPIRETIME mixed FIELDS 2 a b"), "[6500 7000]");
+
+    store.run("HPERSIST mixed FIELDS 2 a b");
+    store.run("HPEXPIRE mixed 4000 FIELDS 1 a");
+    store.correction = ahead(6000);
+    assert_eq!(store.show("HPTTL mixed FIELDS 1 a"), "[4000]");
+    let alarms = store.entries.values().filter(|it| store.correction.has_expired(it.expiry_ms, store.now_ms));
+    assert_eq!(Vec::from_iter(alarms.map(|alarm| &alarm.value[..])), [b"absolute"]);
+    assert_eq!(store.show("HKEYS absolute"), "[kept]");
+    assert_eq!(store.show("HLEN relative"), "3");
+}
+
+#[test]
+fn fields_that_died_before_the_clocks_were_set_back_stay_dead_and_kill_no_other() {
+    let mut store = Store { correction: ahead(0), ..store(256) };
+    let fields = String::from_iter((0..3000).map(|number| format!(" f{number} v")));
+    store.run(&format!("HSETEX k PXAT 2000 FIELDS 3000{fields}"));
+    store.run("HSET k kept v");
+    store.now_ms = 9000;
+    assert_eq!(store.show("HLEN k"), "1");
+    store.correction = ahead(-8000);
+    assert_eq!(store.show("HPEXPIRE k 500 FIELDS 1 kept"), "[1]");
+    assert_eq!(store.show("HGETALL k"), "{kept: v}");
+    assert_eq!(store.show("HPTTL k FIELDS 1 kept"), "[500]");
 }

@@ -201,7 +201,7 @@ fn read(view: &mut View<'_>, key: &Bytes, field: Option<&Bytes>) -> Result<Optio
     match (Kind::of(entry.user_flags), field) {
         (None, None) => Ok(view.whole_string(key)?.map(|entry| entry.value)),
         (Some(Kind::Hash), Some(field)) => {
-            hash::open(view, key)?.map_or(Ok(None), |hash| hash::field(&hash, field, view.now_ms()))
+            hash::open(view, key)?.map_or(Ok(None), |hash| hash::field(&hash, field, view))
         }
         _ => Ok(None),
     }

@@ -293,10 +293,11 @@ impl Expiry {
         for _ in all_partitions() {
             let (partition, from) = self.state.lock().walked_to;
             let read = || shared.engine.expiring_page(partition, from, left).ok();
-            let page = served.contains_key(&partition).then(read).flatten().unwrap_or_default();
+            let mut page = served.contains_key(&partition).then(read).flatten().unwrap_or_default();
             left = left.saturating_sub(page.keys.len());
             if !page.keys.is_empty() {
                 let now_ms = shared.time.now_ms();
+                page.keys.retain(|key| shared.correction().has_expired(key.expiry_ms, now_ms));
                 self.add_pass(partition, |ends| Pass::new(partition, now_ms, ends).only_of(page.keys));
             }
             let next = page.next.map_or(((partition + 1) % PARTITIONS, 0), |next| (partition, next));

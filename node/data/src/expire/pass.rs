@@ -93,7 +93,7 @@ impl Pass {
         }
     }
 
-    /// Returns a pass that searches for no other records than those of these keys.
+    /// Returns a pass that searches for no other records than those of these keys, which are due.
     pub(super) fn only_of(mut self, keys: Vec<KeyInfo>) -> Self {
         self.add(keys, None);
         self
@@ -125,7 +125,7 @@ impl Pass {
     fn add(&mut self, found: Vec<KeyInfo>, next: Option<DueCursor>) {
         self.next = next;
         self.is_long |= next.is_some();
-        for due in found.into_iter().filter(|found| found.expiry_ms <= self.until_ms) {
+        for due in found {
             match is_receipt(&due.key) {
                 true if !self.ends_receipts => {}
                 false if !is_alarm(&due.key) => self.keys.push(due),

@@ -310,9 +310,8 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let found = self.current(node, key, action, now.notified);
         let (mut current, mut saw_pending) = found.map_err(|unknown| Stopped::by(key, unknown))?;
         let at = self.next_at(now);
-        let is_expired = |entry: &Option<Entry>| {
-            entry.as_ref().is_some_and(|entry| entry.expiry_ms != 0 && entry.expiry_ms <= at.now_ms)
-        };
+        let is_expired =
+            |entry: &Option<Entry>| entry.as_ref().is_some_and(|entry| at.has_expired(entry.expiry_ms));
         let is_marked = current.as_ref().is_some_and(|entry| action.marks(entry));
         if (is_expired(&current) || is_marked)
             && let Some(pending) = self.newest_pending(key)

@@ -29,7 +29,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let mut records = Records::new();
         let mut events = Vec::new();
         for KeyInfo { key, expiry_ms, version } in keys {
-            let has_expired = (1..=now.cluster_ms).contains(expiry_ms) && !planted(Mutation::HideExpired);
+            let has_expired = now.has_expired(*expiry_ms) && !planted(Mutation::HideExpired);
             let is_free = !is_internal(key) && !self.locks.blocks(None, [key].into_iter(), true);
             if has_expired && is_free && self.newest_pending(key).is_none() && node.is_newest(key, *version) {
                 self.note_expired();

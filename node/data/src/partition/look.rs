@@ -97,7 +97,7 @@ impl<A, W, D> Primary<A, W, D> {
         let changed = found.as_ref().map_or_else(|| node.horizon(), |record| record.version);
         let mut entry = found.and_then(entry);
         if let Some(entry) = &mut entry {
-            if entry.expiry_ms != 0 && entry.expiry_ms <= now.cluster_ms {
+            if now.has_expired(entry.expiry_ms) {
                 return Seen::Nothing;
             }
             if look != (Look::Read { with_value: true }) || is_head(entry.user_flags) {

@@ -170,8 +170,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
                 None if is_removal => node.removed(key, !is_upkeep)?,
                 None => (node.stored(key).ok()?.map_or(0, |it| it.version), 0),
             };
-            let has_expired = (1..=now.cluster_ms).contains(&expiry_ms);
-            if !(is_upkeep || has_expired) || planted(Mutation::ExpiryIsNew) {
+            if !(is_upkeep || now.has_expired(expiry_ms)) || planted(Mutation::ExpiryIsNew) {
                 return None;
             }
             stored(position_of(key), here).or((here < began).then_some(Origin::Own(here)))

@@ -156,6 +156,14 @@ pub(crate) struct Conditions {
     pub(crate) gives_times: bool,
 }
 
+impl Conditions {
+    /// Returns whether a stored expiry has passed.
+    #[inline]
+    pub(crate) fn has_expired(&self, expiry_ms: u64) -> bool {
+        self.correction.has_expired(expiry_ms, self.cluster_ms)
+    }
+}
+
 /// Reason why the state of a key is unknown.
 #[derive(Debug)]
 pub(crate) enum Unknown<E> {

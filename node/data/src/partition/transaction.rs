@@ -161,7 +161,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             let entry = found.and_then(entry);
             if let Some(Entry { value, expiry_ms, .. }) = &entry {
                 room = room.checked_sub(value.len())?;
-                if *expiry_ms != 0 && *expiry_ms <= now.cluster_ms {
+                if now.has_expired(*expiry_ms) {
                     return None;
                 }
             }

@@ -349,7 +349,7 @@ impl Plane {
     /// Returns by how many milliseconds this node's wall clock is ahead of the time that clients see; `None`
     /// while the node only guesses that time.
     pub fn clock_offset_ms(&self) -> Option<i64> {
-        Some(self.shared.time.report().offset_ms?.saturating_sub(self.correction().0))
+        Some(self.shared.time.report().offset_ms?.saturating_sub(self.correction().ahead_ms))
     }
 
     /// Returns this node's estimate of cluster time.

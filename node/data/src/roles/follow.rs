@@ -10,6 +10,7 @@ use caskade_base::mutation::{Mutation, planted};
 use caskade_cluster::state::absence::Absences;
 use caskade_cluster::state::{ClusterState, MemberStatus};
 use caskade_engine::slots::all_partitions;
+use caskade_kv::Correction;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -141,11 +142,14 @@ impl Roles {
                 *primary = live_primary(&state, partition).filter(|_| !awaits_merge);
             }
         }
+        let correction =
+            Correction { ahead_ms: state.correction_ms(), stores_absolute: state.uses_protocol_7() };
+        self.shared.engine.set_unix_ahead_ms(correction.ahead_ms);
         self.shared.view.replace(View {
             state: state.clone(),
             absences,
             feed_gaps: state.feed_gaps(),
-            correction: caskade_kv::Correction(state.correction_ms()),
+            correction,
             takes_part,
             primaries,
         });

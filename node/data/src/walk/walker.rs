@@ -53,7 +53,8 @@ impl Walker {
     /// Returns the keys that clients can see: without expired ones and those that nodes reserve.
     pub(super) fn visible(&self, keys: Vec<KeyInfo>) -> Vec<Bytes> {
         let now_ms = self.shared.time.now_ms();
-        let is_live = |key: &KeyInfo| key.expiry_ms == 0 || key.expiry_ms > now_ms;
+        let correction = self.shared.correction();
+        let is_live = |key: &KeyInfo| !correction.has_expired(key.expiry_ms, now_ms);
         let visible = keys.into_iter().filter(|key| is_live(key) && !is_internal(&key.key));
         visible.map(|key| key.key).collect()
     }

@@ -502,7 +502,12 @@ impl Memcached {
 
     fn writer<'a>(&self, pipeline: &'a mut Pipeline) -> Writer<'a> {
         let now_ms = self.server.plane.cluster_ms();
-        Writer { out: &mut pipeline.output, tally: &mut pipeline.tally, now_ms }
+        Writer {
+            out: &mut pipeline.output,
+            tally: &mut pipeline.tally,
+            now_ms,
+            correction: self.server.plane.correction(),
+        }
     }
 }
 

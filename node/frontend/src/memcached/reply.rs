@@ -120,6 +120,7 @@ pub(super) struct Writer<'a> {
     pub(super) out: &'a mut Vec<u8>,
     pub(super) tally: &'a mut Tally,
     pub(super) now_ms: u64,
+    pub(super) correction: caskade_kv::Correction,
 }
 
 impl Writer<'_> {
@@ -248,7 +249,7 @@ impl Writer<'_> {
     fn meta_value(&mut self, outcome: Outcome, reply: &MetaReply) -> bool {
         let (meta, value) = match outcome {
             Outcome::Entry(entry) => {
-                let meta = entry.as_ref().map(|entry| meta_of(entry, self.now_ms));
+                let meta = entry.as_ref().map(|entry| meta_of(entry, self.now_ms, self.correction));
                 (meta, entry.map(|entry| entry.value).filter(|_| reply.value))
             }
             Outcome::Meta(meta) => (meta, None),
@@ -292,7 +293,7 @@ impl Writer<'_> {
         }
         let value = reply.value.then(|| entry.value.trim_ascii_end());
         self.meta_head(value);
-        self.echoes(reply, Some(&meta_of(&entry, self.now_ms)));
+        self.echoes(reply, Some(&meta_of(&entry, self.now_ms, self.correction)));
         if let Some(value) = value {
             self.line(value);
         }
@@ -445,11 +446,11 @@ fn changed(outcome: Outcome) -> Option<Status> {
     }
 }
 
-fn meta_of(entry: &Entry, now_ms: u64) -> Meta {
+fn meta_of(entry: &Entry, now_ms: u64, correction: caskade_kv::Correction) -> Meta {
     Meta {
         value_len: u32::try_from(entry.value.len()).unwrap_or(u32::MAX),
         user_flags: entry.user_flags,
-        expiry_ms: entry.expiry_ms,
+        expiry_ms: correction.due_ms(entry.expiry_ms),
         now_ms,
         version: entry.version,
     }

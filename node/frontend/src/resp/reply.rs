@@ -14,7 +14,7 @@ use bytes::Bytes;
 use caskade_api::advice::MORE_COPIES;
 use caskade_api::dump;
 use caskade_base::exchange::abandoned;
-use caskade_commands::content::shifted_value;
+use caskade_commands::content::value_in_unix_time;
 use caskade_kv::collection::{Head, Kind};
 use caskade_kv::{
     ActionError, Answer, Correction, Entry, Failure, Meta, Outcome, Reply, Stop, digest, is_head,
@@ -460,7 +460,7 @@ fn shown(version: u64, offset: u64) -> i64 {
 fn encode_record(found: Option<&Entry>, correction: Correction, to: &mut Encoder<'_>) {
     let Some(entry) = found else { return to.null() };
     to.array(4);
-    to.bulk(&shifted_value(&entry.value, entry.user_flags, correction));
+    to.bulk(&value_in_unix_time(&entry.value, entry.user_flags, correction));
     let expiry_ms = correction.to_unix_ms(entry.expiry_ms);
     [entry.version, expiry_ms, entry.user_flags].iter().for_each(|it| to.integer(it.cast_signed()));
 }

@@ -90,7 +90,8 @@ impl Client {
         may_lose: bool,
     ) -> Arc<Self> {
         let (at_us, cluster_ms) = world.lock().moments.last().copied().unwrap_or_default();
-        let correction = Correction(world.lock().log.state().correction_ms());
+        let correction =
+            Correction { ahead_ms: world.lock().log.state().correction_ms(), ..Correction::NONE };
         let origin_ms = correction.to_unix_ms(cluster_ms) - at_us / 1000;
         let (world, (groups, ids, places, is_stopped)) = (world.clone(), Default::default());
         Arc::new(Self {

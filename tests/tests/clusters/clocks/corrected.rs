@@ -2,6 +2,7 @@
 //! enters or leaves the node follows, and relative TTLs keep their length.
 
 mod during_copy;
+mod earlier;
 
 use std::path::PathBuf;
 use std::process::Command;

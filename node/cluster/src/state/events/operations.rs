@@ -33,8 +33,8 @@ impl Differences<'_> {
         let step_ms = self.new.correction_ms().saturating_sub(self.old.correction_ms());
         if step_ms != 0 {
             let message = format!(
-                "the cluster has set its time {} by {}, to follow the wall clocks of most nodes; each key \
-                 keeps its remaining TTL",
+                "the cluster has set its time {} by {}, to follow the wall clocks of most nodes; relative \
+                 TTLs keep their length",
                 if step_ms < 0 { "back" } else { "forward" },
                 caskade_api::seconds(step_ms.unsigned_abs() / 1000)
             );

@@ -149,7 +149,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             if !self.may_evict(gate, victim) {
                 continue;
             }
-            let event = if (1..=now.cluster_ms).contains(&victim.expiry_ms) {
+            let event = if now.has_expired(victim.expiry_ms) {
                 self.note_expired();
                 Event::Expired
             } else {

@@ -302,6 +302,11 @@ impl Workspace {
         self.inputs.keys.get(key)?.as_ref().filter(|_| !self.is_in_flushed(key))
     }
 
+    /// Returns whether the steps see an entry as expired.
+    pub fn has_expired(&self, entry: &Entry) -> bool {
+        self.draft.has_expired(entry.expiry_ms)
+    }
+
     /// Returns the cluster time that the steps see, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.draft.now_ms()

@@ -49,33 +49,33 @@ fn answers_step(step: &Step, stamp: &Stamped) -> bool {
 }
 
 /// Returns the answer of a command from the stamps of its keys, if they suffice.
-fn answer_from(item: &Item, stamps: &[Stamped], now_ms: u64) -> Option<Answer> {
+fn answer_from(item: &Item, stamps: &[Stamped], at: &At) -> Option<Answer> {
     let What::Steps(steps) = &item.what else { return None };
     let pairs = || steps.steps.iter().zip(stamps);
     let outcome =
-        |(step, stamp): (&Step, &Stamped)| Some(outcome_of(plain_action(step)?, stamp.entry.clone(), now_ms));
+        |(step, stamp): (&Step, &Stamped)| Some(outcome_of(plain_action(step)?, stamp.entry.clone(), at));
     pairs()
         .all(|(step, stamp)| answers_step(step, stamp))
         .then(|| steps.answer_of(&mut pairs().filter_map(outcome)))
 }
 
 /// Returns the outcome of a plain read of a live record.
-fn outcome_of(action: &Action, entry: Option<Entry>, now_ms: u64) -> Result<Outcome, ActionError> {
+fn outcome_of(action: &Action, entry: Option<Entry>, at: &At) -> Result<Outcome, ActionError> {
     if matches!(action, Action::Read) && entry.as_ref().is_none_or(|entry| !is_head(entry.user_flags)) {
         return Ok(Outcome::Entry(entry));
     }
     // Only its primary expires a key (rule R13).
-    let last_ms = entry.as_ref().and_then(|entry| entry.expiry_ms.checked_sub(1)).unwrap_or(now_ms);
-    let at = At {
-        now_ms: now_ms.min(last_ms),
-        version: 0,
-        value_bytes_max: 0,
-        correction: caskade_kv::Correction::NONE,
-    };
+    let last_ms = entry.as_ref().and_then(|entry| at.correction.due_ms(entry.expiry_ms).checked_sub(1));
+    let at = At { now_ms: at.now_ms.min(last_ms.unwrap_or(u64::MAX)), ..*at };
     evaluate(action, entry.as_ref(), &at).map(|(_, outcome)| outcome)
 }
 
 impl Reader {
+    fn now(&self) -> At {
+        let correction = self.shared.correction();
+        At { now_ms: self.shared.time.now_ms(), version: 0, value_bytes_max: 0, correction }
+    }
+
     /// Executes consecutive reads. Returns the answers of the first ones, up to one whose keys have changed
     /// or that has to run alone.
     ///
@@ -92,11 +92,11 @@ impl Reader {
                 .read_in_order(&keys, reading_of(items.iter(), bytes_max))
                 .await?
                 .ok_or_else(too_large)?;
-            let now_ms = self.shared.time.now_ms();
+            let at = self.now();
             return Ok(items
                 .iter()
                 .zip(stamps)
-                .map_while(|(item, stamp)| answer_from(item, &[stamp], now_ms))
+                .map_while(|(item, stamp)| answer_from(item, &[stamp], &at))
                 .collect());
         }
         let Unchecked { mut answers, keys, stamps } =
@@ -121,7 +121,7 @@ impl Reader {
         let keys = Vec::from_iter(items.iter().flat_map(|item| item.keys()).cloned());
         let reading = reading_of(items.iter().copied(), bytes_max);
         let stamps = self.read_stamps(&keys, reading).await?.ok_or_else(too_large)?;
-        let now_ms = self.shared.time.now_ms();
+        let at = self.now();
         let mut answers = Vec::with_capacity(items.len());
         let mut rest = &stamps[..];
         let mut bytes = 0;
@@ -129,7 +129,7 @@ impl Reader {
             let start =
                 |item: &&Item| {
                     let What::Steps(steps) = &item.what else { return None };
-                    let answer = answer_from(item, rest.split_off(..item.keys().count())?, now_ms);
+                    let answer = answer_from(item, rest.split_off(..item.keys().count())?, &at);
                     Some(answer.map_or_else(
                         || self.router.submit(steps.operation(steps.steps.clone())),
                         Ticket::Ready,

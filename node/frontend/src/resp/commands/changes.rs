@@ -195,9 +195,7 @@ fn write(found: NewRecords, to: &mut Encoder<'_>) {
 
 /// Gives records the times that programs outside the cluster know.
 pub(super) fn to_unix_time<'r>(records: impl IntoIterator<Item = &'r mut Record>, correction: Correction) {
-    if correction != Correction::NONE {
-        records.into_iter().for_each(|record| *record = in_unix_time(record, correction));
-    }
+    records.into_iter().for_each(|record| *record = in_unix_time(record, correction));
 }
 
 /// Writes a record: key, value, version, expiry, flags.

@@ -127,7 +127,8 @@ impl Migration {
                 Some(target) => target,
                 none => none.insert(self.connect().await?),
             };
-            let left_ms = entry.expiry_ms.saturating_sub(plane.cluster_ms()).max(1);
+            let left_ms =
+                plane.correction().due_ms(entry.expiry_ms).saturating_sub(plane.cluster_ms()).max(1);
             let ttl = if entry.expiry_ms == 0 { 0 } else { left_ms }.to_string();
             let name = name_of(key);
             let mut restore = vec![&b"RESTORE"[..], &name, ttl.as_bytes(), &entry.value];

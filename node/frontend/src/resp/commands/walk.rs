@@ -137,7 +137,7 @@ impl Walk {
         limit: usize,
     ) -> Result<ScanPage, Refusal> {
         let mut page = self.ask(workspace, Some((cursor, limit)), self.clone().page(cursor, limit))?;
-        let is_listed = |entry: Option<&Entry>| self.is_listed(entry, workspace.now_ms());
+        let is_listed = |entry: Option<&Entry>| self.is_listed(entry, workspace);
         // Also a key that only reads as absent is left out: a loop that deletes all listed keys must end.
         page.keys.retain(|key| workspace.state(key).is_none_or(is_listed));
         if cursor == 0 {
@@ -149,7 +149,7 @@ impl Walk {
     /// Returns [`Walk::all`] for a transaction.
     pub(super) fn all_in(&self, workspace: &mut Workspace) -> Result<ScanPage, Refusal> {
         let mut all = self.ask(workspace, None, self.clone().all())?;
-        let is_listed = |entry: Option<&Entry>| self.is_listed(entry, workspace.now_ms());
+        let is_listed = |entry: Option<&Entry>| self.is_listed(entry, workspace);
         all.keys.retain(|key| !workspace.has_written(key) && workspace.state(key).is_none_or(is_listed));
         all.keys.extend(self.written(workspace));
         Ok(all)
@@ -198,7 +198,7 @@ impl Walk {
 
     /// Returns the selected keys to which a transaction has given a value.
     fn written(&self, workspace: &Workspace) -> impl Iterator<Item = Bytes> {
-        let is_listed = |key: &&Bytes| self.is_listed(workspace.state(key).flatten(), workspace.now_ms());
+        let is_listed = |key: &&Bytes| self.is_listed(workspace.state(key).flatten(), workspace);
         workspace.written().filter(is_listed).filter(|key| self.has_name(key)).cloned()
     }
 
@@ -207,8 +207,8 @@ impl Walk {
             && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name_of(key), false))
     }
 
-    fn is_listed(&self, entry: Option<&Entry>, now_ms: u64) -> bool {
-        entry.filter(|entry| entry.expiry_ms == 0 || entry.expiry_ms > now_ms).is_some_and(|entry| {
+    fn is_listed(&self, entry: Option<&Entry>, workspace: &Workspace) -> bool {
+        entry.filter(|entry| !workspace.has_expired(entry)).is_some_and(|entry| {
             let flags = Kind::of(entry.user_flags).map_or(0, Kind::flags);
             self.listing.type_flags.is_none_or(|wanted| wanted == flags)
         })
