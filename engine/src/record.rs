@@ -41,6 +41,11 @@ impl Record {
     pub fn is_present(&self, now_ms: u64) -> bool {
         self.value.is_some() && !expiry::has_passed(self.expiry_ms, now_ms, 0)
     }
+
+    /// Returns the record as an `Engine` shows it, whose clock is Unix time. A node may have written it.
+    pub(crate) fn with_plain_expiry(self) -> Self {
+        Self { expiry_ms: expiry::due_ms(self.expiry_ms, 0), ..self }
+    }
 }
 
 /// Number of live keys, and the sum of a hash of each with its value, expiry and flags: equal wherever the

@@ -281,7 +281,9 @@ impl Iterator for Scan {
         loop {
             let key = self.keys.next(&self.store)?;
             match self.store.read(&key) {
-                Ok(Some(record)) if record.is_present(now_ms()) => return Some(Ok(record)),
+                Ok(Some(record)) if record.is_present(now_ms()) => {
+                    return Some(Ok(record.with_plain_expiry()));
+                }
                 Ok(_) => {}
                 Err(error) => return Some(Err(error)),
             }

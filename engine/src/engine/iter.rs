@@ -45,7 +45,7 @@ impl Iterator for Iter {
             let now_ms = now_ms();
             while let Some(record) = self.ready.pop_front() {
                 if record.is_present(now_ms) {
-                    return Some(Ok(record));
+                    return Some(Ok(record.with_plain_expiry()));
                 }
             }
             let Some(position) = self.positions.pop_front() else {

@@ -58,7 +58,7 @@ impl Engine {
     /// Returns the newest published record of the key, which may be a tombstone. `None`: the key has no
     /// record.
     pub fn read(&self, key: &[u8]) -> Result<Option<Record>, ReadError> {
-        self.0.read(key)
+        Ok(self.0.read(key)?.map(Record::with_plain_expiry))
     }
 
     /// Returns the value of a key that has not expired by this machine's clock.
@@ -159,7 +159,9 @@ impl Engine {
         end: Bound<&[u8]>,
         limit: usize,
     ) -> Result<RangePage, ScanError> {
-        scan::range_page(&self.0, partitions, scan::Scope::All, (start, end), limit)
+        let mut page = scan::range_page(&self.0, partitions, scan::Scope::All, (start, end), limit)?;
+        page.keys.iter_mut().for_each(|key| key.expiry_ms = crate::expiry::due_ms(key.expiry_ms, 0));
+        Ok(page)
     }
 
     /// Returns the figures of a partition, in constant time.
