@@ -48,11 +48,6 @@ impl Failure {
             Refused::BEYOND_LIMIT.0
         ))
     }
-
-    /// Returns whether this is such a refusal.
-    pub fn is_beyond_memory(&self) -> bool {
-        matches!(self, Self::Refused(text) if text.starts_with(TOO_LARGE))
-    }
 }
 
 /// The memory of a draft.

@@ -100,8 +100,9 @@ pub(super) const UNWATCHED: &[&str] = &[
 pub const DIFFERENCES: &[Difference] = &[
     Difference {
         commands: &["DEL", "UNLINK", "EXISTS", "TOUCH", "MGET", "MSET"],
-        what: "beyond the limits of a transaction, with a damaged key or on a full disk they run key by key",
-        why: "large commands, repairs and deletions must stay possible",
+        what: "beyond the limits of a transaction they are refused; with a damaged key or on a full disk \
+               they run key by key",
+        why: "a large command could not be atomic; repairs and deletions must stay possible",
         fits: |_| false,
     },
     Difference {

@@ -1,7 +1,7 @@
 //! MSET, MGET, DEL, UNLINK, EXISTS and TOUCH as one atomic operation on keys of any partitions.
 //!
-//! Writes are a transaction. Reads lock their keys only if these keep changing. What no transaction can do
-//! runs key by key, as in release 8164da6.
+//! Writes are a transaction. Reads lock their keys only if these keep changing. A command that is too large
+//! for a transaction is refused. Only a damaged key, and a deletion on a full disk, let it run key by key.
 
 use std::sync::Arc;
 
@@ -9,7 +9,9 @@ use caskade_base::exchange::{Ticket, abandoned};
 use caskade_base::pool::{Grant, Pool, Share, weight_of};
 use caskade_data::{Abort, InFlight, Part, Plane, Presence, Reading, Slice, Together, Work, stops_pipeline};
 use caskade_engine::slots::partition_of;
-use caskade_kv::{Action, Answer, Entry, Failure, Meta, Operation, Outcome, Step, Transaction, is_head};
+use caskade_kv::{
+    Action, Answer, Entry, Failure, Meta, Operation, Outcome, STEPS_MAX, Step, Transaction, is_head,
+};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -22,8 +24,6 @@ use crate::resp::encoder::Encoder;
 use crate::resp::reply::{Gather, Refusal, Room, encode_many, is_failure, write_error};
 use crate::resp::state::ServerState;
 
-/// Upper bound of the keys of a command that is atomic.
-const KEYS_MAX: usize = 64 << 10;
 /// Upper bound of the bytes around a value in a reply.
 const FRAME_BYTES: usize = 16;
 /// Memory of an operation and its answer, beside the weight of its arguments.
@@ -34,13 +34,18 @@ type Answers = BoxFuture<'static, Result<Vec<Answer>, Refusal>>;
 /// Starts operations that are all reads or all writes, each of one key.
 ///
 /// # Errors
-/// The reply would be too long.
+/// The keys are too many, or the reply would be too long.
 pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: Gather) -> Handled {
     let readonly = context.client.readonly;
     let writes = operations.first().is_some_and(|operation| operation.action.writes());
-    let is_atomic =
-        context.server.atomic_keys && (2..=KEYS_MAX).contains(&operations.len()) && (writes || !readonly);
+    let is_atomic = context.server.atomic_keys && operations.len() > 1 && (writes || !readonly);
     let is_atomic = is_atomic && context.within.is_none();
+    if is_atomic && operations.len() > STEPS_MAX {
+        return Err(format!(
+            "ERR a command on more than {STEPS_MAX} keys cannot be atomic; nothing was done; split it"
+        )
+        .into());
+    }
     let (mut room, bytes_max) = (context.room(), context.server.front_end.limits.message_bytes_max());
     if is_atomic && context.client.follows_writes {
         return Ok(Reply::Many(follow_writes(context, &operations), gather));
@@ -185,8 +190,8 @@ fn as_transaction(operations: &[Operation]) -> Operation {
     Operation { key, action: Action::Transaction(Transaction { watched: Vec::new(), steps }) }
 }
 
-/// Runs operations as one transaction. Returns `None` if they are possible only key by key: their values are
-/// too large together, or they replace a damaged record, or delete on a full disk.
+/// Runs operations as one transaction. Returns `None` if they are possible only key by key: they replace a
+/// damaged record, or delete on a full disk.
 async fn together(
     server: &ServerState,
     operations: &[Operation],
@@ -209,7 +214,6 @@ async fn together(
         Ok(outcome) => Ok(Some(of_steps([Ok(outcome)].into_iter()))),
         Err(Failure::Damaged(_)) => Ok(None),
         Err(Failure::NoRoom(_)) if first.action == Action::Delete => Ok(None),
-        Err(failure) if failure.is_beyond_limit() && !failure.is_beyond_memory() => Ok(None),
         Err(failure) if first.action.writes() => Err(Refusal::of_write(&failure)),
         Err(failure) => Err(failure.into()),
     }
