@@ -51,7 +51,7 @@ impl Waiting {
     }
 }
 
-async fn until_reply(wire: &mut Wire, line: &str, part: &str) -> Result<()> {
+pub(crate) async fn until_reply(wire: &mut Wire, line: &str, part: &str) -> Result<()> {
     let has_it = async || {
         let reply = ask(wire, line)?;
         ensure!(reply.contains(part), "{reply}");

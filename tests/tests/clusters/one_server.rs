@@ -1,6 +1,8 @@
 //! Three nodes behave as one Redis server: scripts on any keys, atomic commands on several keys, WATCH, and
 //! what each node keeps by itself.
 
+mod whole_cluster;
+
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -40,9 +40,9 @@ rows! {
     client_list::no_touch => spec("client|no-touch", 3, GROUP, NOSCRIPT | LOADING | STALE)
         .acl(acl::CONNECTION).of(Connection)
         .docs("<ON|OFF>", "Keeps the reads of this connection from marking keys as used in a cache."),
-    client_list::pause => spec("client|pause", -3, GROUP, OF_ADMIN).acl(acl::CONNECTION).of(Node)
+    client_list::pause => spec("client|pause", -3, GROUP, OF_ADMIN).acl(acl::CONNECTION).of(Cluster)
         .docs("<timeout> [WRITE|ALL]",
-              "Makes the commands of this node's clients, or only their writes, wait for some milliseconds."),
+              "Makes the commands of all clients, or only their writes, wait for some milliseconds."),
     client_list::reply => spec("client|reply", 3, GROUP, NOSCRIPT | LOADING | STALE).acl(acl::CONNECTION)
         .of(Connection)
         .docs("<ON|OFF|SKIP>", "Switches replies off or on, or omits the next command's reply."),
@@ -62,7 +62,7 @@ rows! {
         .docs("", "Returns the flags, the receiver and the prefixes that TRACKING has set."),
     client_list::unblock => spec("client|unblock", -3, GROUP, OF_ADMIN).acl(acl::CONNECTION).of(Cluster)
         .docs("<clientid> [TIMEOUT|ERROR]", "Ends the wait of a blocked client."),
-    client_list::unpause => spec("client|unpause", 2, GROUP, OF_ADMIN).acl(acl::CONNECTION).of(Node)
+    client_list::unpause => spec("client|unpause", 2, GROUP, OF_ADMIN).acl(acl::CONNECTION).of(Cluster)
         .docs("", "Ends CLIENT PAUSE early."),
     client::echo => spec("echo", 2, GROUP, LOADING | STALE | FAST).acl(acl::CONNECTION).kind(Kind::Other)
         .of(Cluster)

@@ -10,6 +10,7 @@ use super::bodies::encoded;
 use super::context::{Context, GoOn, Handled, Reply, later};
 use super::errors::{syntax_error, timeout, wrong_subcommand};
 use super::other_nodes;
+use super::pause::load_libraries;
 use super::selection::{self, Effect};
 use crate::resp::client::Replies;
 use crate::resp::encoder::Encoder;
@@ -146,19 +147,21 @@ pub(super) fn pause(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         4 => return Err("ERR CLIENT PAUSE mode must be WRITE or ALL".into()),
         _ => return Err(wrong_subcommand(args)),
     };
-    context.server.clients.pause(timeout(args.get(2))?, all);
+    let time = timeout(args.get(2))?;
+    context.server.clients.pause(time, all);
     let server = Arc::clone(context.server);
-    // Only loaded libraries tell which functions may run meanwhile. Without them all wait.
-    let loaded = async move {
-        drop(server.libraries.present(&server).await);
+    let paused = async move {
+        other_nodes::pause(&server, time, all).await?;
+        load_libraries(&server).await;
         Ok(())
     };
-    later(context, loaded, |(), to| to.ok())
+    later(context, paused, |(), to| to.ok())
 }
 
 pub(super) fn unpause(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     context.server.clients.unpause();
-    context.ok()
+    let server = Arc::clone(context.server);
+    later(context, async move { other_nodes::unpause(&server).await }, |(), to| to.ok())
 }
 
 fn switch(args: Args<'_>) -> Result<bool, Refusal> {

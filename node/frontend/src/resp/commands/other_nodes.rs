@@ -1,5 +1,5 @@
 //! Queries and changes per-node state on all nodes, so that clients see one server: the script cache,
-//! subscriptions, clients and `notify-keyspace-events`.
+//! subscriptions, clients, their pause and `notify-keyspace-events`.
 //!
 //! A question is its kind and its arguments, as words. A node that is down or does not answer is left out;
 //! a change that a silent node may have missed ends with an error, and a node that returns asks for those
@@ -8,18 +8,21 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_base::channels::Topic;
 use caskade_base::documents::DocumentName;
-use caskade_base::id::Epoch;
+use caskade_base::id::{Epoch, NodeId};
 use caskade_kv::parse_integer;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
 use super::parameter::Parameter;
+use super::pause::load_libraries;
 use super::selection;
 use super::sources::refresh;
+use crate::resp::number::parse_u64;
 use crate::resp::parser::OwnedArgs;
 use crate::resp::reply::Refusal;
 use crate::resp::state::ServerState;
@@ -31,8 +34,10 @@ pub(super) const EVENTS: &str = "notify-keyspace-events";
 /// Lets this node answer the others, and takes on their changes now and after each absence.
 pub(in crate::resp) fn answer(server: &Arc<ServerState>) {
     let (front_ends, weak) = (server.plane.front_ends(), Arc::downgrade(server));
-    front_ends
-        .answer_by(move |words| weak.upgrade().map(|server| answer_here(&server, words)).unwrap_or_default());
+    front_ends.answer_by(move |words| {
+        let Some(server) = weak.upgrade() else { return Vec::new() };
+        answer_about_pause(&server, words).unwrap_or_else(|| answer_here(&server, words))
+    });
     let mut incarnations = front_ends.incarnations();
     let weak = Arc::downgrade(server);
     server.host.spawn_here(async move {
@@ -135,6 +140,19 @@ fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
         _ => return server.relays.answer(kind, arguments).unwrap_or_default(),
     }
     Vec::new()
+}
+
+fn answer_about_pause(server: &Arc<ServerState>, words: &[Bytes]) -> Option<Vec<Bytes>> {
+    match words {
+        [kind, time_ms, mode] if kind == "pause" => {
+            server.clients.pause(Duration::from_millis(parse_u64(time_ms)?), mode == "all");
+            let loading = Arc::clone(server);
+            server.host.spawn(async move { load_libraries(&loading).await });
+        }
+        [kind] if kind == "unpause" => server.clients.unpause(),
+        _ => return None,
+    }
+    Some(vec!["done".into()])
 }
 
 /// Runs a CLIENT command of another node. Returns the number of the selected clients, and then their lines.
@@ -263,12 +281,36 @@ pub(super) async fn select(server: &ServerState, words: Vec<Bytes>, names_one: b
             None => unsure = Some(node),
         }
     }
-    let Some(node) = unsure else { return Ok(sum) };
-    Err(format!(
+    unsure.map_or(Ok(sum), |node| Err(clients_unchanged(node)))
+}
+
+fn clients_unchanged(node: NodeId) -> Refusal {
+    format!(
         "UNKNOWN node {node} did not answer, or runs an older release, so its clients may be as they were; \
          send the command again, or to that node"
     )
-    .into())
+    .into()
+}
+
+/// Pauses the clients of the other nodes, too.
+pub(super) async fn pause(server: &ServerState, time: Duration, all: bool) -> Result<(), Refusal> {
+    let mode = if all { "all" } else { "write" };
+    change_pause(server, vec!["pause".into(), time.as_millis().to_string().into(), mode.into()]).await
+}
+
+/// Ends their pause.
+pub(super) async fn unpause(server: &ServerState) -> Result<(), Refusal> {
+    change_pause(server, vec!["unpause".into()]).await
+}
+
+async fn change_pause(server: &ServerState, words: Vec<Bytes>) -> Result<(), Refusal> {
+    // Clients that are redirected pause each node themselves.
+    if server.redirects() {
+        return Ok(());
+    }
+    let answers = server.plane.front_ends().ask_each(words).await;
+    let unsure = answers.into_iter().find(|(_, answer)| answer.as_ref().is_none_or(Vec::is_empty));
+    unsure.map_or(Ok(()), |(node, _)| Err(clients_unchanged(node)))
 }
 
 /// Lets the other nodes notify these events, too.

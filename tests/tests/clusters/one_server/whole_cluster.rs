@@ -1,0 +1,52 @@
+//! Commands that a client of one node must not see half done, or get past through another node.
+
+use super::*;
+use crate::blocking::until_reply;
+
+fn many(command: &str, keys: usize, value: &str) -> String {
+    command.to_owned() + &String::from_iter((0..keys).map(|number| format!(" k{number}{value}")))
+}
+
+#[test]
+fn command_on_very_many_keys_is_atomic_or_refused() {
+    with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
+        let mut wire = Wire::connect(&cluster.node(0)?.addr())?;
+        let refusal = "ERR a command on more than 131072 keys cannot be atomic*";
+        talk(&mut wire, &[("SET k0 old", "OK")])?;
+        for (command, value) in
+            [("MSET", " new"), ("MGET", ""), ("DEL", ""), ("UNLINK", ""), ("EXISTS", ""), ("TOUCH", "")]
+        {
+            talk(&mut wire, &[(&many(command, 131_073, value), refusal)])?;
+        }
+        talk(&mut wire, &[("DBSIZE", "1"), ("GET k0", "old")])?;
+
+        let mut reader = Wire::connect(&cluster.node(0)?.addr())?;
+        block_in_place(|| {
+            thread::scope(|scope| {
+                let writer = scope.spawn(|| talk(&mut wire, &[(&many("MSET", 70_000, " new"), "OK")]));
+                while !writer.is_finished() {
+                    let found = ask(&mut reader, "EXISTS k1 k69999")?;
+                    ensure!(found != "1", "a reader sees a part of the keys");
+                }
+                writer.join().unwrap_or_else(|panic| resume_unwind(panic))
+            })
+        })?;
+        talk(&mut wire, &[("DBSIZE", "70000")])
+    });
+}
+
+#[test]
+fn pause_holds_the_writes_of_all_nodes_until_any_node_ends_it() {
+    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+        let mut operators = connect(&cluster.addrs())?;
+        let mut writers = connect(&cluster.addrs())?;
+        talk(&mut operators[0], &[("CLIENT PAUSE 1000000 WRITE", "OK")])?;
+        for (writer, operator) in writers.iter_mut().zip(&mut operators) {
+            writer.send(b"INCR count\r\n")?;
+            until_reply(operator, "INFO clients", "blocked_clients:1").await?;
+        }
+        talk(&mut operators[2], &[("GET count", "null"), ("CLIENT UNPAUSE", "OK")])?;
+        writers.iter_mut().try_for_each(|writer| writer.read().map(drop))?;
+        talk(&mut operators[1], &[("GET count", "3")])
+    });
+}
