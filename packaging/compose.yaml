@@ -21,8 +21,6 @@ x-environment: &environment
   # A cluster is founded only if all three answer and are empty, so a node that has lost its volume founds none.
   CASKADE_BOOTSTRAP_EXPECT: "3"
   CASKADE_CLUSTER_SECRET_FILE: /run/caskade/secret
-  # Clients see a single Redis server. Cluster clients need "cluster" instead (docs/clients.md).
-  CASKADE_REDIRECT: standalone
   # Clients of other containers need no password here. The ports below are published on loopback only.
   CASKADE_PROTECTED_MODE: "false"
   # Metrics for Prometheus, which is another machine as a node sees it.

@@ -1,13 +1,14 @@
 //! A stock Redis client: a plain one through any node, and a cluster-aware one directly to the primaries.
 
 use anyhow::Result;
-use caskade_tests::Cluster;
+use caskade_tests::Builder;
 use redis::AsyncCommands;
 use redis::cluster::ClusterClient;
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let cluster = Cluster::start(3).await?;
+    // A cluster client needs CLUSTER, which a node rejects by default. `proxy` serves both kinds of clients.
+    let cluster = Builder::new(3).arg("--redirect", "proxy").start().await?;
     let urls: Vec<String> = cluster.addrs().iter().map(|addr| format!("redis://{addr}/")).collect();
 
     let mut plain = redis::Client::open(urls[0].as_str())?.get_multiplexed_async_connection().await?;

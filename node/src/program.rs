@@ -55,8 +55,8 @@ const LOG: &str = "caskd";
 
 const EXAMPLES: &str = "\
 Examples (--help lists all settings):
-  caskd --redirect standalone --data-dir n1
-  caskd --redirect standalone --data-dir n2 --bootstrap 7901 \\
+  caskd --data-dir n1
+  caskd --data-dir n2 --bootstrap 7901 \\
         --listen 7910 --peer-listen 7911 --http-listen 7918";
 
 const AFTER_HELP: &str = "\

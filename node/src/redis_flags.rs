@@ -14,7 +14,7 @@ const COUNTERPARTS: [(&str, &str); 8] = [
     ("--replicaof --slaveof", "use --bootstrap, with the peer address of a member"),
     ("--maxclients", "use --max-clients"),
     ("--logfile --loglevel", "use --log-file and --log-level"),
-    ("--cluster-enabled", "use --redirect cluster, or --redirect standalone"),
+    ("--cluster-enabled", "use --redirect cluster; without it, clients see a single server"),
 ];
 const FOR_FILE: &str = "give a file of settings with --config; it is TOML, and docs/coming-from-redis.md \
                         translates redis.conf";

@@ -19,7 +19,7 @@ from typing import Any
 from .delays import SlowLinks
 from .load import Figures, measure, medians
 from .processes import Failure, output
-from .servers import Cluster, Servers, start_peer, start_redis, start_replicated
+from .servers import ROUTABLE, Cluster, Servers, start_peer, start_redis, start_replicated
 
 Function = Callable[..., None]
 
@@ -117,6 +117,7 @@ class Run:
     def peer(self, program: str = "redis-server", nodes: int = 1, flags: str = "") -> Servers:
         """Starts Redis or Valkey; or, in its place, the caskd of `--before` with these flags."""
         if self.before:
+            flags = flags if nodes == 1 or "--redirect" in flags else f"{flags} {ROUTABLE}"
             return Cluster(self.stack, self.before, nodes, flags).servers(routed=nodes > 1)
         return self.redis(program, nodes)
 

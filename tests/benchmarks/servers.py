@@ -25,6 +25,8 @@ from .processes import (
 )
 
 SLOTS = 16384
+# A routed load needs CLUSTER. These nodes also serve a load that is not routed.
+ROUTABLE = "--redirect proxy"
 IDLE_CPU_S = 0.05
 SYNC_EACH_WRITE = ("--appendonly", "yes", "--appendfsync", "always")
 
@@ -127,7 +129,7 @@ class Cluster:
 
     def copies_of(self, key: str) -> list[int]:
         """Returns the nodes that have a key without a hash tag, the primary first."""
-        rows = Connection(self.ports[0]).ask("CLUSTER", "SLOTS")
+        rows = Connection(self.ports[0]).ask("CASK.CLUSTER", "SLOTS")
         row = next(row for row in rows if row[0] <= slot_of(key) <= row[1])
         return [self.ports.index(copy[1]) for copy in row[2:]]
 
@@ -141,7 +143,8 @@ class Placement:
 
     def __init__(self, ports: list[int]) -> None:
         self.ports = ports
-        rows = Connection(ports[0]).ask("CLUSTER", "SLOTS") if len(ports) > 1 else [[0, SLOTS - 1, ["", ports[0]]]]
+        alone = [[0, SLOTS - 1, ["", ports[0]]]]
+        rows = Connection(ports[0]).ask("CASK.CLUSTER", "SLOTS") if len(ports) > 1 else alone
         self.primaries = {slot: row[2][1] for row in rows for slot in range(row[0], row[1] + 1)}
 
     def key_at(self, node: int, prefix: str) -> str:

@@ -82,7 +82,7 @@ def scans(client):
 
 def server(client):
     expect("ping", client.ping(), True)
-    expect("info", client.info()["redis_mode"], "cluster")
+    expect("info", client.info()["redis_mode"], "standalone")
     client.client_setname("script")
     expect("client list", "script" in [c["name"] for c in client.client_list()], True)
     expect("config get", client.config_get("maxmemory-policy"), {"maxmemory-policy": "noeviction"})

@@ -227,7 +227,7 @@ pub async fn keys_led_by(
             break;
         }
         let key = format!("key:{number}");
-        let slot: usize = client.ask(redis::cmd("CLUSTER").arg("KEYSLOT").arg(&key)).await?;
+        let slot: usize = client.ask(redis::cmd("CASK.CLUSTER").arg("KEYSLOT").arg(&key)).await?;
         let partition = slot / SLOTS_PER_PARTITION;
         let first = ring.partitions.get(partition).and_then(|partition| partition.replicas.first());
         let primary = first.and_then(|(index, _)| ring.shares.get(*index));

@@ -62,7 +62,7 @@ pub(crate) struct PlaygroundArgs {
     #[arg(long, value_parser = loopback)]
     pub(crate) ip: Option<Ipv4Addr>,
     /// Kind of server that Redis clients see: a single server (standalone), or a cluster whose nodes
-    /// forward commands (proxy) [default: proxy].
+    /// forward commands (proxy) [default: standalone].
     #[arg(long, value_name = "MODE", value_parser = ["standalone", "proxy"])]
     pub(crate) redirect: Option<String>,
     /// Keep database 0 of a new cluster together, so that one primary serves all its keys.

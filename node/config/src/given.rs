@@ -41,13 +41,6 @@ impl Given {
         self.entries.insert(setting.key, Entry { source, texts });
     }
 
-    /// Returns whether this is the winning text of a key.
-    pub(super) fn has(&self, key: &str, text: &str) -> bool {
-        self.entries
-            .get(key)
-            .is_some_and(|entry| entry.texts.iter().any(|given| super::kind::word(given) == text))
-    }
-
     /// Parses the winning texts of a row. Adds a problem if they are not an allowed value.
     // A copy for each setting made the caller the largest function of the program.
     #[inline(never)]

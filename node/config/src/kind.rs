@@ -31,10 +31,12 @@ pub enum PairTakeover {
     Auto,
 }
 
-/// Reply of a node to a command on a key whose primary is another node.
+/// Kind of server that Redis clients see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Redirect {
-    /// The node forwards the command to the primary and returns its reply: `proxy` and `standalone`.
+    /// A single server. The node forwards a command to the primary of its key, and returns the reply.
+    Standalone,
+    /// The node forwards too, but describes a cluster.
     Proxy,
     /// Redis Cluster's MOVED, with the address of the primary. The node shows only the keys that it is
     /// primary of.
@@ -458,9 +460,6 @@ impl Kind<PairTakeover> for ByItself {
     }
 }
 
-/// The value of `redirect` with which a node proxies and presents itself as a single server.
-pub(super) const STANDALONE: &str = "standalone";
-
 /// A [`Redirect`].
 pub(super) struct Elsewhere;
 
@@ -477,7 +476,8 @@ impl Describe for Elsewhere {
 impl Kind<Redirect> for Elsewhere {
     fn read(&self, text: &str) -> Option<Redirect> {
         match word(text).as_str() {
-            "proxy" | STANDALONE => Some(Redirect::Proxy),
+            "standalone" => Some(Redirect::Standalone),
+            "proxy" => Some(Redirect::Proxy),
             "cluster" => Some(Redirect::Cluster),
             _ => None,
         }
@@ -485,6 +485,7 @@ impl Kind<Redirect> for Elsewhere {
 
     fn show(&self, value: &Redirect) -> Option<Value> {
         let name = match value {
+            Redirect::Standalone => "standalone",
             Redirect::Proxy => "proxy",
             Redirect::Cluster => "cluster",
         };

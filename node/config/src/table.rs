@@ -14,7 +14,7 @@ use super::given::Given;
 use super::kind::{
     ByItself, Certificates, ClientCertificates, DatabaseNumbers, Describe, Durability, Elsewhere, Events,
     Filter, Folder, Format, FreeSpace, Hidden, Int, IntOrAuto, Keys, Kind, LogFormat, Name, OptionalFile,
-    PairTakeover, Password, Peers, Redirect, STANDALONE, Shape, Size, Switch, Window,
+    PairTakeover, Password, Peers, Redirect, Shape, Size, Switch, Window,
 };
 use super::listen::{Listen, OptionalListen, loopback};
 use super::reached::{Reachable, ReachedAt};
@@ -129,15 +129,12 @@ macro_rules! settings {
             pub(super) sources: Vec<Source>,
             /// The settings before the saved values were laid over them; `None` without such values.
             pub(super) beneath_saved: Option<Arc<Settings>>,
-            /// Whether `redirect` was given as `standalone`. A further variant of [`Redirect`] would break
-            /// the programs that match on it.
-            hides_cluster: bool,
         }
 
         impl Default for Settings {
             fn default() -> Self {
                 let sources = vec![Source::Default; SETTINGS.len()];
-                Self { $( $key: $default, )+ sources, beneath_saved: None, hides_cluster: false }
+                Self { $( $key: $default, )+ sources, beneath_saved: None }
             }
         }
 
@@ -154,7 +151,6 @@ macro_rules! settings {
             pub(super) fn merge(given: &mut Given) -> Self {
                 let mut settings = Self::default();
                 settings.sources.clear();
-                settings.hides_cluster = given.has(REDIRECT, STANDALONE);
                 let mut rows = SETTINGS.iter();
                 $(
                     let row = rows.next();
@@ -172,9 +168,6 @@ macro_rules! settings {
                 $( if keys.contains(&stringify!($key)) {
                     self.$key.clone_from(&new.$key);
                 } )+
-                if keys.contains(&REDIRECT) {
-                    self.hides_cluster = new.hides_cluster;
-                }
                 let rows = SETTINGS.iter().zip(&mut self.sources).zip(&new.sources);
                 for ((_, source), new) in rows.filter(|((row, _), _)| keys.contains(&row.key)) {
                     source.clone_from(new);
@@ -187,9 +180,6 @@ macro_rules! settings {
                     $( stringify!($key) => self.$key = Kind::<$type>::read(&$kind, text)?, )+
                     _ => return None,
                 }
-                if key == REDIRECT {
-                    self.hides_cluster = super::kind::word(text) == STANDALONE;
-                }
                 Some(())
             }
 
@@ -200,23 +190,11 @@ macro_rules! settings {
 
             /// Returns the values in the form of a settings file, in the order of [`SETTINGS`].
             pub fn shown(&self) -> Vec<Option<toml::Value>> {
-                let values = [ $( Kind::<$type>::show(&$kind, &self.$key) ),+ ];
-                let shown = |(row, value): (&Setting, _)| match row.key {
-                    REDIRECT if self.is_standalone() => Some(STANDALONE.into()),
-                    _ => value,
-                };
-                SETTINGS.iter().zip(values).map(shown).collect()
-            }
-
-            /// Returns whether the node presents itself to Redis clients as a single server.
-            pub fn is_standalone(&self) -> bool {
-                self.hides_cluster && self.redirect == Redirect::Proxy
+                vec![ $( Kind::<$type>::show(&$kind, &self.$key) ),+ ]
             }
         }
     };
 }
-
-const REDIRECT: &str = "redirect";
 
 /// Limit of `history_keep_s`: ten years.
 pub const HISTORY_KEEP_S_MAX: u64 = 315_360_000;
@@ -415,7 +393,7 @@ settings! {
     /// command to the primary of its keys. proxy: the node forwards too, but INFO, HELLO and CLUSTER describe
     /// a cluster. cluster: the node replies MOVED and CROSSSLOT, as Redis Cluster does, and
     /// SCAN, KEYS, DBSIZE and keyspace events cover only the keys of which this node is the primary.
-    redirect: Redirect, Elsewhere, Redirect::Proxy;
+    redirect: Redirect, Elsewhere, Redirect::Standalone;
     /// Number of databases that clients can select. Lowering it hides the keys of the higher databases, but
     /// does not delete them.
     databases: u32, Int(1..=1024, "databases"), 16;

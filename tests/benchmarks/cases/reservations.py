@@ -28,6 +28,7 @@ IDLE_BYTES_MAX = 256 << 10
 FLAGS = (
     "--sync never --debug-commands --memory-limit 512M --index ordered --memcached-listen 127.0.0.1:0"
     " --max-file-size 2G --scrub-bytes-per-s 0 --merge-window never --lease-ms 20000 --request-timeout-ms 60000"
+    " --redirect proxy"
 )
 IDLE_WITHIN_S = 90
 PAUSES_S = (0.0, 0.5, 2.0)

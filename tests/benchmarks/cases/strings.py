@@ -9,7 +9,7 @@ from dataclasses import replace
 from ..case import Run, case, span
 from ..load import RAND, VALUE, Figures, measure, medians, pipe, strings
 from ..processes import Failure, free_port, new_folder, output, spawn, wait_for
-from ..servers import Servers
+from ..servers import ROUTABLE, Servers
 
 KEYS = 400_000
 UNLOCK = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end"
@@ -51,7 +51,7 @@ def peers(run: Run, *, rounds: int = 3, keys: int = KEYS) -> None:
 @case("redis-benchmark", "redis-server")
 def three(run: Run, *, rounds: int = 3, keys: int = KEYS) -> None:
     """Three nodes with two copies, and a client that knows the primaries, against Redis Cluster."""
-    sides = run.peer(nodes=3), run.caskade(3).servers(routed=True)
+    sides = run.peer(nodes=3), run.caskade(3, ROUTABLE).servers(routed=True)
     run.comparison("Redis Cluster")
     ratios = sets_and_gets(run, sides, rounds, keys, {1: (30_000, 125_000), 16: (200_000, 1_000_000)})
     run.headlines.append(("throughput of three nodes, cluster clients", f"{span(ratios)} times Redis Cluster"))
@@ -60,7 +60,7 @@ def three(run: Run, *, rounds: int = 3, keys: int = KEYS) -> None:
 @case("redis-benchmark")
 def forwarded(run: Run, *, rounds: int = 3, keys: int = KEYS) -> None:
     """Three nodes through one of them, against the same nodes with a client that knows the primaries."""
-    cluster = run.caskade(3)
+    cluster = run.caskade(3, ROUTABLE)
     run.table("", "cluster clients", "through one node", "CPU", "throughput")
     sides = cluster.servers(routed=True), cluster.servers()
     sets_and_gets(run, sides, rounds, keys, {16: (50_000, 250_000)})
@@ -80,7 +80,7 @@ def counter(run: Run, *, rounds: int = 5) -> None:
 def large(run: Run, *, rounds: int = 5) -> None:
     """Values of 1 MiB, 10 connections: one node against Redis, then three nodes against that node."""
     node = run.caskade(1).servers()
-    pairs = {"one node": (run.peer(), node), "three nodes": (node, run.caskade(3).servers(routed=True))}
+    pairs = {"one node": (run.peer(), node), "three nodes": (node, run.caskade(3, ROUTABLE).servers(routed=True))}
     run.comparison("Redis, then one node")
     for label, sides in pairs.items():
         for command, requests in {"SET": 400, "GET": 1500}.items():

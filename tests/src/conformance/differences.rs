@@ -55,6 +55,12 @@ fn counts_fewer(exchange: &Exchange<'_>) -> bool {
     }
 }
 
+/// Caskade's error is that of Redis, and then the setting that cluster clients need.
+fn adds_the_setting(exchange: &Exchange<'_>) -> bool {
+    let (Some(theirs), Some(ours)) = (exchange.theirs.error(), exchange.ours.error()) else { return false };
+    ours.strip_prefix(theirs) == Some(b"; for cluster clients, set `redirect = cluster` on all nodes")
+}
+
 /// The errors are equal up to a byte that is not text.
 fn differs_behind_text(exchange: &Exchange<'_>) -> bool {
     let (Some(theirs), Some(ours)) = (exchange.theirs.error(), exchange.ours.error()) else { return false };
@@ -104,6 +110,12 @@ pub const DIFFERENCES: &[Difference] = &[
                they run key by key",
         why: "a large command could not be atomic; repairs and deletions must stay possible",
         fits: |_| false,
+    },
+    Difference {
+        commands: &["CLUSTER|NODES", "CLUSTER|SHARDS", "CLUSTER|SLOTS"],
+        what: "with `redirect = standalone`, Redis's error is followed by the setting for cluster clients",
+        why: "the nodes are a cluster, and can serve these clients",
+        fits: adds_the_setting,
     },
     Difference {
         commands: &["DBSIZE", "CLUSTER|COUNTKEYSINSLOT", "CLUSTER|GETKEYSINSLOT"],

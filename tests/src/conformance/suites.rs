@@ -4,7 +4,7 @@
 pub(super) const SUITES: &str = "
 ## Test suites of other projects
 
-These suites were run against one node of three, with `redirect = standalone`. They skip the tests that need a
+These suites were run against one node of three, with the default of `redirect`. They skip the tests that need a
 newer Redis than 7.4, the version that a node reports.
 
 | suite | part | passed | failed |

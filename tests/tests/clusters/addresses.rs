@@ -170,7 +170,7 @@ fn names_are_resolved_again_when_nodes_move() {
         }
         Ok(())
     };
-    with_prepared_network(Builder::new(3), LIMIT, named, async |cluster| {
+    with_prepared_network(Builder::new(3).arg("--redirect", "proxy"), LIMIT, named, async |cluster| {
         move_all(cluster, rounds(2), &[TOGETHER, STAGGERED], |cluster| {
             (0..3).try_for_each(|index| cluster.move_node(index))?;
             // No node gets an address: the names resolve to the new ones.
@@ -414,7 +414,7 @@ fn normalized(reply: &Reply, ports: &[(u16, &str)]) -> String {
 
 #[test]
 fn names_are_returned_in_the_format_of_redis_7() {
-    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+    with_cluster(Builder::new(1).arg("--redirect", "proxy"), LIMIT, async |cluster| {
         if !Reference::available()? {
             return Ok(());
         }

@@ -81,7 +81,7 @@ fn death_of_a_node_empties_the_caches_of_its_readers_and_closes_the_readers_of_i
 
 #[test]
 fn programs_find_and_end_the_connections_of_a_user_on_all_nodes_and_tools_see_one_node() {
-    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3).sync("never").arg("--redirect", "proxy"), LIMIT, async |cluster| {
         wait_until_ready(cluster).await?;
         let admin = &mut Wire::connect(&cluster.node(0)?.addr())?;
         talk(admin, &[("ACL SETUSER app on nopass +@all alldbs -replicaof", "OK")])?;

@@ -127,7 +127,7 @@ fn damaged_page_is_healed_and_a_lost_one_fails_only_the_commands_that_need_it() 
         (100..400).for_each(|number| _ = write.arg(number).arg(marked(number)));
         client.ask::<u64>(&write).await?;
         let ring = cluster.ring(0).await?;
-        let partition = client.ask::<usize>(cmd("CLUSTER").arg("KEYSLOT").arg("hash")).await? / 16;
+        let partition = client.ask::<usize>(cmd("CASK.CLUSTER").arg("KEYSLOT").arg("hash")).await? / 16;
         let first = ring.partitions.get(partition).and_then(|partition| partition.replicas.first());
         let primary = &first.and_then(|(index, _)| ring.shares.get(*index)).context("no primary")?.id;
         let primary = cluster.ids().await?.iter().position(|id| id == primary).context("no such node")?;

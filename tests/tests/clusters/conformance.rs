@@ -53,7 +53,7 @@ const BARRED_FROM_SINGLE: &[&str] =
 #[test]
 fn random_commands_are_answered_as_by_a_single_redis() {
     let commands = number("CASKADE_CONFORMANCE_COMMANDS", COMMANDS);
-    with_cluster(builder().arg("--redirect", "standalone"), limit_for(commands), async |cluster| {
+    with_cluster(builder(), limit_for(commands), async |cluster| {
         compare_many(cluster, Reference::start_alone, commands, BARRED_FROM_SINGLE).await
     });
 }
@@ -202,7 +202,7 @@ fn command_info_is_that_of_redis() {
 
 #[test]
 fn each_option_of_redis_is_accepted_or_listed() {
-    with_cluster(builder().arg("--redirect", "standalone"), limit_for(COMMANDS), async |cluster| {
+    with_cluster(builder(), limit_for(COMMANDS), async |cluster| {
         let redis = Reference::start_newer().await?;
         let node = cluster.node(0)?.addr();
         let Options { sent, unsent, mut lacking } =

@@ -164,7 +164,7 @@ fn walks_stay_in_their_database(addr: &str) -> Result<()> {
                 ("PEXPIRE a 9999999", "1"),
                 ("CASK.RANGE (a + WITHVALUES", "null b 2 c 3"),
                 ("CASK.PREFIX a", "null a"),
-                ("CLUSTER GETKEYSINSLOT 15495 9", "a"),
+                ("CASK.CLUSTER GETKEYSINSLOT 15495 9", "a"),
                 ("INFO keyspace", &format!("~db{database}:keys=3,expires=1,")),
             ],
         )?;

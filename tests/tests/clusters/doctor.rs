@@ -167,10 +167,10 @@ const PLANTED: &[(&str, Plant)] = &[
     }),
     ("index-differs", |of| of.set("index", "ordered")),
     ("timeouts-differ", |of| of.set("request_timeout_ms", "100")),
-    ("settings-differ", |of| of.set("redirect", "standalone")),
+    ("settings-differ", |of| of.set("redirect", "cluster")),
     ("clients-need-standalone", |of| {
         *of.at(1, "CLIENT LIST", "")? = json!("id=5 addr=10.0.0.9:4 lib-name=SE.Redis");
-        Ok(())
+        (0..3).try_for_each(|node| of.set_at(node, "redirect", "proxy"))
     }),
     ("clients-near-limit", |of| of.count("connected_clients", 9500)),
     ("few-open-files", |of| of.count("maxclients", 500)),

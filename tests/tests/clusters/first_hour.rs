@@ -32,7 +32,7 @@ async fn shows(cluster: &Cluster, words: &[&str], text: &str) -> Result<()> {
 
 #[test]
 fn ignored_settings_are_named_and_keys_and_moves_are_shown_as_clients_know_them() {
-    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+    with_cluster(Builder::new(1).arg("--redirect", "proxy"), LIMIT, async |cluster| {
         let node = cluster.node_mut(0)?;
         node.stop().await?;
         node.add_flags(&[("--replicas", "3"), ("--together", "0")]);
@@ -56,7 +56,7 @@ fn ignored_settings_are_named_and_keys_and_moves_are_shown_as_clients_know_them(
 #[test]
 fn nodes_are_listed_by_name_and_a_replacement_gets_the_shared_settings() {
     let names = ["db1", "db9", "db10"];
-    let builder = Builder::new(3).arg("--redirect", "STANDALONE");
+    let builder = Builder::new(3).arg("--redirect", "PROXY");
     let builder = (0..3).fold(builder, |builder, at| builder.node_variable(at, "CASKADE_NAME", names[at]));
     with_cluster(builder, LIMIT, async |cluster| {
         for table in ["status", "nodes", "ring"] {
@@ -69,7 +69,7 @@ fn nodes_are_listed_by_name_and_a_replacement_gets_the_shared_settings() {
             .await?;
         }
         cluster.node_mut(2)?.kill9()?;
-        shows(cluster, &["doctor"], " --redirect=standalone").await
+        shows(cluster, &["doctor"], " --redirect=proxy").await
     });
 }
 

@@ -221,7 +221,9 @@ fn commands_that_clients_send_by_themselves_are_answered() {
             let mut wire = Wire::connect(&cluster.node(1)?.addr())?;
             for command in *commands {
                 let reply = wire.ask(&command.split(' ').collect::<Vec<_>>())?;
-                ensure!(reply.error().is_none(), "{client}: {command}: {reply:?}");
+                // A client learns from this error that it has reached a single server.
+                let is_probe = command.starts_with("CLUSTER ");
+                ensure!(reply.error().is_some() == is_probe, "{client}: {command}: {reply:?}");
             }
         }
         Ok(())

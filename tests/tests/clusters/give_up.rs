@@ -313,7 +313,7 @@ async fn absent(cluster: &Cluster, node: usize, prefixes: &[&str]) -> Result<Vec
 }
 
 async fn partition_of(client: &mut Client, key: &str) -> Result<u16> {
-    let slot: u16 = client.ask(redis::cmd("CLUSTER").arg("KEYSLOT").arg(key)).await?;
+    let slot: u16 = client.ask(redis::cmd("CASK.CLUSTER").arg("KEYSLOT").arg(key)).await?;
     Ok(slot / 16)
 }
 

@@ -70,7 +70,7 @@ fn phrases(text: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn no_description_has_a_sentence_or_six_words_in_a_row_of_redis() {
-    with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(1).sync("never").arg("--redirect", "proxy"), LIMIT, async |cluster| {
         // Only a server of a cluster answers CLUSTER HELP.
         let mut theirs = texts_of(Reference::start().await?.addr())?;
         theirs.extend(texts_of(Reference::start_newer().await?.addr())?);

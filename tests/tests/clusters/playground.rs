@@ -103,10 +103,10 @@ fn samples_come_with_the_dashboard_only_and_leave_the_keys_of_a_user_alone() {
 }
 
 #[test]
-fn playground_offers_standalone_nodes_and_keeps_its_database_together() {
+fn playground_has_standalone_nodes_and_keeps_its_database_together() {
     with_own_nodes(LIMIT, async || {
         let ip = own_ip()?;
-        let flags = ["--nodes", "1", "--redirect", "standalone", "--together"];
+        let flags = ["--nodes", "1", "--together"];
         let mut playground = Playground::start(&ip, &flags)?;
         playground.writes_go_on().await?;
         playground.0.wait_for("database 0: together, primary node1", SOON).await?;

@@ -70,7 +70,7 @@ fn redis_cli_and_redis_benchmark_work_through_any_node() {
 
 #[test]
 fn cluster_client_spreads_requests_over_the_primaries() {
-    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3).arg("--redirect", "proxy"), LIMIT, async |cluster| {
         let seeds: Vec<String> = cluster.addrs().iter().map(|addr| format!("redis://{addr}/")).collect();
         let mut client = redis::cluster::ClusterClient::new(seeds)?.get_async_connection().await?;
         for number in 0..300 {

@@ -68,7 +68,7 @@ fn commands_that_tools_send_are_answered_in_the_forms_of_redis() {
 
 #[test]
 fn redis_cli_examines_a_cluster() {
-    with_cluster(Builder::new(3), LIMIT, async |cluster: &mut Cluster| {
+    with_cluster(Builder::new(3).arg("--redirect", "proxy"), LIMIT, async |cluster: &mut Cluster| {
         let cli = Tool::find("redis-cli")?;
         let redis_cli = |node: &Node, args: &[&str]| {
             let mut command = cli.command();

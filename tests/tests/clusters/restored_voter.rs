@@ -269,7 +269,7 @@ async fn served(node: &Node, kind: &str, down: &str) -> Result<Vec<String>> {
     let mut client = node.client().await?;
     let (ring, mut keys) = (client.ring().await?, Vec::new());
     for key in names(kind) {
-        let slot: usize = client.ask(redis::cmd("CLUSTER").arg("KEYSLOT").arg(&key)).await?;
+        let slot: usize = client.ask(redis::cmd("CASK.CLUSTER").arg("KEYSLOT").arg(&key)).await?;
         let partition = &ring.partitions[slot * ring.partitions.len() / 16_384];
         if ring.shares[partition.replicas[0].0].id != down {
             keys.push(key);

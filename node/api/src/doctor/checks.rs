@@ -101,7 +101,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "settings-differ" Warning settings_differ:
         "give all nodes the same value: the replies to a client depend on its node";
     "clients-need-standalone" Warning clients_need_standalone:
-        "restart the nodes with --redirect standalone, or with --redirect cluster if these clients run in \
+        "restart the nodes without --redirect, or with --redirect cluster if these clients run in \
          cluster mode; see docs/clients.md";
 
     "clients-near-limit" Warning clients_near_limit:

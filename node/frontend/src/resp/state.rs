@@ -89,7 +89,7 @@ impl ServerState {
             return_elements: settings.return_elements,
             sequencer: Sequencer::new(driver.clone(), host.clone()),
             driver,
-            ordered_pipelines: settings.ordered_pipelines && redirect == Redirect::Proxy,
+            ordered_pipelines: settings.ordered_pipelines && redirect != Redirect::Cluster,
             directory: Arc::clone(plane.directory()),
             databases,
             plane,
@@ -112,7 +112,12 @@ impl ServerState {
 
     /// Returns whether the node redirects clients to a key's primary instead of forwarding their commands.
     pub(super) fn redirects(&self) -> bool {
-        self.redirect != Redirect::Proxy
+        self.redirect == Redirect::Cluster
+    }
+
+    /// Returns whether the node presents itself as a single server.
+    pub(super) fn is_standalone(&self) -> bool {
+        self.redirect == Redirect::Standalone
     }
 
     /// Returns the keys that SCAN, KEYS, DBSIZE and keyspace events show to the clients of this node.
@@ -173,7 +178,7 @@ impl ServerState {
 /// whole cluster, also after a restart. Nodes that redirect count from 1, as those of Redis Cluster do.
 fn first_client(redirect: Redirect, run_id: &str) -> u64 {
     let random = run_id.get(..RANDOM_ID_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    random.filter(|_| redirect == Redirect::Proxy).map_or(1, |random| SHARED_IDS_FROM + random)
+    random.filter(|_| redirect != Redirect::Cluster).map_or(1, |random| SHARED_IDS_FROM + random)
 }
 
 fn random(host: &Host) -> u64 {

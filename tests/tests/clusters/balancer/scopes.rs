@@ -73,7 +73,7 @@ async fn check(addrs: &[String], case: &str, scope: &str) -> Result<()> {
 
 #[test]
 fn each_command_without_keys_has_the_scope_of_its_row() {
-    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(3).sync("never").arg("--redirect", "proxy"), LIMIT, async |cluster| {
         wait_until_ready(cluster).await?;
         let addrs = cluster.addrs();
         let scopes = scopes_of(&mut Wire::connect(&addrs[0])?)?;

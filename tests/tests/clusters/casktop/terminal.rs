@@ -55,7 +55,7 @@ fn operator_browses_keys_approves_a_plan_and_outlasts_the_asked_node() {
 
 #[test]
 fn operator_browses_the_keys_of_standalone_nodes() {
-    let builder = Builder::new(2).arg("--history-keep-s", "3600").arg("--redirect", "standalone");
+    let builder = Builder::new(2).arg("--history-keep-s", "3600");
     with_cluster(builder, LIMIT, async |cluster| {
         let mut command = Command::new(binary("casktop")?);
         command.args(["--addr", &cluster.node(0)?.addr(), "--interval", "200"]);

@@ -1,4 +1,4 @@
-//! With `redirect = standalone` clients see a single Redis server, and the tools still see the cluster.
+//! By default clients see a single Redis server, and the tools still see the cluster.
 
 use std::process::Command;
 use std::time::Duration;
@@ -13,8 +13,8 @@ const LIMIT: Duration = Duration::from_secs(240);
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
 #[test]
-fn only_the_standalone_node_of_a_cluster_denies_being_one() {
-    let builder = Builder::new(2).sync("never").node_variable(0, "CASKADE_REDIRECT", "standalone");
+fn node_without_a_setting_denies_being_a_cluster_and_names_the_setting() {
+    let builder = Builder::new(2).sync("never").node_variable(1, "CASKADE_REDIRECT", "proxy");
     with_cluster(builder, LIMIT, async |cluster| {
         for (addr, (mode, enabled)) in cluster.addrs().iter().zip([("standalone", 0), ("cluster", 1)]) {
             let wire = &mut Wire::connect(addr)?;
@@ -22,16 +22,18 @@ fn only_the_standalone_node_of_a_cluster_denies_being_one() {
             ensure!(info.contains(&format!("redis_mode:{mode}\r")), "{info}");
             ensure!(info.contains(&format!("cluster_enabled:{enabled}\r")), "{info}");
             ensure!(ask(wire, "HELLO 2")?.contains(&format!("mode {mode}")));
-            for probe in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES", "CLUSTER INFO"] {
-                ensure!((ask(wire, probe)? == DISABLED) == (enabled == 0), "{mode}: {probe}");
+            for probe in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
+                let reply = ask(wire, probe)?;
+                let is_refused = reply.starts_with(DISABLED) && reply.contains("`redirect = cluster`");
+                ensure!(is_refused == (enabled == 0), "{mode}: {probe}: {reply}");
             }
+            ensure!((ask(wire, "CLUSTER INFO")? == DISABLED) == (enabled == 0), "{mode}");
         }
         talk(
             &mut Wire::connect(&cluster.node(0)?.addr())?,
             &[
                 ("CONFIG GET cluster-enabled", "cluster-enabled no"),
                 ("CONFIG GET redirect", "redirect standalone"),
-                // Older nodes do not know the value, so it must never become a shared setting.
                 ("CASK.CONFIG SET redirect standalone", "ERR*"),
                 ("CONFIG SET timeout 900", "OK"),
                 ("EVAL return(redis.pcall('CLUSTER','INFO')) 0", DISABLED),
@@ -46,7 +48,7 @@ fn only_the_standalone_node_of_a_cluster_denies_being_one() {
 
 #[test]
 fn caskctl_works_with_standalone_nodes() {
-    with_cluster(Builder::new(2).sync("never").arg("--redirect", "standalone"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(2).sync("never"), LIMIT, async |cluster| {
         let (addr, folder) = (cluster.node(0)?.addr(), tempfile::tempdir()?);
         for (line, expected) in [
             ("mset a one b two", ""),

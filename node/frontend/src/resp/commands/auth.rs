@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::client_list::{describe, printable};
-use super::cluster::{is_standalone, mode};
+use super::cluster::mode;
 use super::command::Command;
 use super::context::{Context, Handled, Reply};
 use super::errors::{integer, syntax_error};
@@ -184,7 +184,7 @@ fn greet(context: &mut Context<'_>, protocol: Protocol, name: Option<String>) ->
     if is_of_sentinel {
         to.name("sentinel");
     } else {
-        to.name(mode(is_standalone(context.server)));
+        to.name(mode(context.server.is_standalone()));
         to.name("role");
         to.name(role);
     }

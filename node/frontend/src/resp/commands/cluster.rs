@@ -23,17 +23,15 @@ use crate::node::{ClientPlace, ClusterSlots, SlotNode, SlotRange};
 use crate::resp::encoder::Encoder;
 use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
-use crate::resp::state::ServerState;
 
 /// Maximum keys in a reply of GETKEYSINSLOT, to bound its memory.
 const KEYS_MAX: usize = 100_000;
 /// Keys of one page of a walk.
 const WALK_STEP: usize = 1000;
-
-/// Returns whether the node presents itself as a single server.
-pub(super) fn is_standalone(server: &ServerState) -> bool {
-    server.front_end.configured.borrow().node.is_standalone()
-}
+const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
+/// The subcommands with which cluster clients begin. Their refusal has the remedy. That of the others is
+/// exactly Redis's, because programs compare it when they probe with CLUSTER INFO.
+const OF_CLUSTER_CLIENTS: [&str; 3] = ["nodes", "shards", "slots"];
 
 /// Returns the kind of server that INFO and HELLO report.
 pub(super) fn mode(is_standalone: bool) -> &'static str {
@@ -42,10 +40,15 @@ pub(super) fn mode(is_standalone: bool) -> &'static str {
 
 /// `CLUSTER subcommand ...`
 pub(super) fn for_clients(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    if is_standalone(context.server) {
-        return Err("ERR This instance has cluster support disabled".into());
+    if !context.server.is_standalone() {
+        return run_subcommand(context, args);
     }
-    run_subcommand(context, args)
+    if OF_CLUSTER_CLIENTS.iter().any(|name| args.get(1).eq_ignore_ascii_case(name.as_bytes())) {
+        return Err(
+            format!("{NO_CLUSTER}; for cluster clients, set `redirect = cluster` on all nodes").into()
+        );
+    }
+    Err(NO_CLUSTER.into())
 }
 
 /// `CASK.CLUSTER subcommand ...`

@@ -11,7 +11,6 @@ use caskade_commands::arguments::is;
 use caskade_config::{Setting, check_change};
 use caskade_engine::options::SyncPolicy;
 
-use super::cluster::is_standalone;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::syntax_error;
 use super::other_nodes::{self, EVENTS};
@@ -37,7 +36,7 @@ fn fixed(server: &ServerState, database: u16) -> Vec<(String, String)> {
         ("appendfsync", appendfsync(server.front_end.configured.borrow().node.sync)),
         ("maxmemory", bytes.as_str()),
         ("maxmemory-policy", limit.policy.name()),
-        ("cluster-enabled", if is_standalone(server) { "no" } else { "yes" }),
+        ("cluster-enabled", if server.is_standalone() { "no" } else { "yes" }),
     ];
     FIXED.into_iter().chain(varying).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

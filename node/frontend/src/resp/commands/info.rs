@@ -11,7 +11,7 @@ use caskade_base::documents::DocumentName;
 use caskade_base::machine::{Memory, memory, peak_memory, process_stats};
 use caskade_engine::task::TaskState;
 
-use super::cluster::{is_standalone, mode};
+use super::cluster::mode;
 use super::config::listens_on;
 use super::context::{Context, Handled, later};
 use super::roles::{followed_master, sentinel_section};
@@ -59,7 +59,7 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let sections: Vec<&str> = sections.iter().copied().filter(|section| is_asked(section)).collect();
     let (node, front_end) = (context.server.node.clone(), &context.server.front_end);
     let readings = Readings {
-        is_standalone: is_standalone(context.server),
+        is_standalone: context.server.is_standalone(),
         of_sentinel: is_of_sentinel.then(|| sentinel_section(context)),
         followed: followed_master(context),
         database: context.client.database.number(),
