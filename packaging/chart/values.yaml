@@ -44,6 +44,8 @@ redirect: standalone
 singleMaster: false
 # Opens port 26379 of the pods and of the service, which is only a sentinel. Its clients must reach the pods.
 sentinelPort: false
+# Clients find their master at that port without a password, for programs that cannot send one to a sentinel.
+sentinelOpen: false
 # Databases that a new cluster keeps together, such as [0].
 together: []
 # Any other setting of docs/settings.md, such as {replicas: 3, history_keep_s: 86400}.

@@ -57,10 +57,11 @@ class Rendering(unittest.TestCase):
             render("default", "--is-upgrade")
 
     def test_roles_and_the_port_of_a_sentinel_are_offered(self):
-        objects = render("default", "--set=singleMaster=true,sentinelPort=true")
+        objects = render("default", "--set=singleMaster=true,sentinelPort=true,sentinelOpen=true")
         container = pod_template(objects["StatefulSet/caskade"])["spec"]["containers"][0]
         variables = {it["name"]: it.get("value") for it in container["env"]}
         self.assertEqual(variables["CASKADE_SINGLE_MASTER"], "true")
+        self.assertEqual(variables["CASKADE_SENTINEL_OPEN"], "true")
         port = objects["Service/caskade"]["spec"]["ports"][-1]["targetPort"]
         number = {it["name"]: it["containerPort"] for it in container["ports"]}[port]
         self.assertEqual(variables["CASKADE_SENTINEL_LISTEN"], f"0.0.0.0:{number}")

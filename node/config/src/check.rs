@@ -43,6 +43,10 @@ pub(super) fn relations(settings: &Settings, problems: &mut Vec<Problem>, warnin
                     node that reports the role of a replica; remove one of them";
         problems.push(Problem::new(source(settings, "single_master"), text.to_owned()));
     }
+    if settings.sentinel_open && settings.sentinel_listen.is_none() {
+        let text = "sentinel_open concerns only the port that is only a sentinel; set sentinel_listen, too";
+        problems.push(Problem::new(source(settings, "sentinel_open"), text.to_owned()));
+    }
     if settings.replicas == 1 {
         warnings.push("replicas = 1: each key has one copy; a lost disk loses its keys".to_owned());
     }

@@ -263,8 +263,9 @@ settings! {
     /// read and change the data. Also turns protected_mode off, unless that is set.
     insecure: bool, Switch, false;
     /// Password of the default user, which clients have unless they name another user. Sentinel clients need
-    /// it as their sentinel password, too. Empty: no password. The node does not start if a default user
-    /// of the ACL file or the cluster would override a new password. CONFIG GET does not show it.
+    /// it as their sentinel password, too, except with sentinel_open. Empty: no password. The node does not
+    /// start if a default user of the ACL file or the cluster would override a new password. CONFIG GET does
+    /// not show it.
     requirepass: Hidden, Password, Hidden::default();
     /// File with the users of this node and their permissions, in the form of ACL LIST. It must exist; start
     /// with an empty file. ACL SAVE writes it, ACL LOAD reads it again. Without it the node has the users
@@ -422,10 +423,13 @@ settings! {
     /// SENTINEL names this node as the master, for clients that cannot reach all nodes. false: all nodes name
     /// the same master to a client, unless their addresses show that it cannot reach them.
     sentinel_names_self: bool, Switch, false;
+    /// At sentinel_listen, clients find their master without a login, for programs that cannot send a
+    /// password to a sentinel. Everyone who reaches that port can then read the addresses of the nodes. All
+    /// other commands and ports still need the login.
+    sentinel_open: bool, Switch, false;
     /// Only one node reports the role of a master, for clients that ask each address for its role, such as
-    /// Redisson's replicatedServers and valkey-glide. The others report that of a replica, and still take
-    /// writes. Give all nodes the same value. false: every node is a master, as clients behind a load
-    /// balancer need it.
+    /// Redisson's replicatedServers. The others report that of a replica, and still take writes. Give all
+    /// nodes the same value. false: every node is a master, as clients behind a load balancer need it.
     single_master: bool, Switch, false;
     /// Memory for the requests and replies of all client connections together. The node closes a connection
     /// that would exceed it, unless that connection holds at most 64 KiB.

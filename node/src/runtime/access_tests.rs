@@ -9,7 +9,8 @@ use clap::{Args as _, Command, FromArgMatches as _};
 type Effect = fn(&Settings) -> bool;
 
 /// The access settings that `--help` has under another heading than "Security".
-const ELSEWHERE: [&str; 3] = ["http_token", "cluster_secret_file", "cluster_second_secret_file"];
+const ELSEWHERE: [&str; 4] =
+    ["sentinel_open", "http_token", "cluster_secret_file", "cluster_second_secret_file"];
 
 /// A setting, flags, and the effect. `FILE` has a default user with the password `old`.
 const EFFECTS: [(&str, &str, Effect); 9] = [
@@ -27,7 +28,8 @@ const EFFECTS: [(&str, &str, Effect); 9] = [
 ];
 
 /// A setting, flags with which it would have no effect, and a part of the error.
-const REFUSALS: [(&str, &str, &str); 10] = [
+const REFUSALS: [(&str, &str, &str); 11] = [
+    ("sentinel_open", "--sentinel-open", "set sentinel_listen"),
     ("requirepass", "--requirepass new --aclfile FILE", "requirepass would have no effect"),
     ("aclfile", "--aclfile absent", "cannot read the ACL file"),
     ("tls_cert", "--tls-cert a", "set tls_key"),

@@ -37,9 +37,12 @@
 {{- end }}
 
 {{- define "caskade.checkSettings" -}}
-{{- $elsewhere := dict "redirect" "redirect" "together" "together" "tls_cert" "tls" "tls_key" "tls"
+{{- $elsewhere := dict "redirect" "redirect" "together" "together" "sentinel_open" "sentinelOpen" "tls_cert" "tls" "tls_key" "tls"
     "requirepass" "auth" "http_token" "auth" "cluster_secret_file" "auth" "cluster_second_secret_file" "auth" -}}
 {{- $fixed := list "data_dir" "listen" "peer_listen" "http_listen" "advertise" "bootstrap" "bootstrap_expect" "name" "zone" "join_afresh" -}}
+{{- if and .Values.sentinelOpen (not .Values.sentinelPort) -}}
+{{- fail "sentinelOpen needs sentinelPort, because it opens only that port" -}}
+{{- end -}}
 {{- if and .Values.auth.secondClusterKey (not .Values.auth.existingSecret) -}}
 {{- fail "auth.secondClusterKey needs auth.existingSecret, because the secret of the chart is immutable" -}}
 {{- end -}}

@@ -116,6 +116,9 @@ spec:
             {{- if .Values.sentinelPort }}
             - {name: CASKADE_SENTINEL_LISTEN, value: "0.0.0.0:26379"}
             {{- end }}
+            {{- if .Values.sentinelOpen }}
+            - {name: CASKADE_SENTINEL_OPEN, value: "true"}
+            {{- end }}
             {{- with .Values.together }}
             - {name: CASKADE_TOGETHER, value: {{ join "," . | quote }}}
             {{- end }}

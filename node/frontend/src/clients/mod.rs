@@ -6,7 +6,7 @@ pub(crate) mod blocked;
 pub mod departure;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -41,6 +41,8 @@ pub struct Shown {
     pub no_touch: bool,
     /// Whether the client accepts stale reads (READONLY).
     pub readonly: bool,
+    /// Set if the client has asked for the role of this node: whether it got that of a replica.
+    pub sees_replica: Option<bool>,
     /// Set if the client caches values: the client that gets the invalidations, or 0.
     pub caches: Option<u64>,
     /// Number of channels to which the client subscribes.
@@ -87,6 +89,16 @@ impl Registered {
     /// Returns a copy of the shown part of the entry.
     pub fn shown(&self) -> Shown {
         self.shown.lock().clone()
+    }
+
+    /// Returns [`Shown::sees_replica`] without a copy of the rest.
+    pub(crate) fn sees_replica(&self) -> Option<bool> {
+        self.shown.lock().sees_replica
+    }
+
+    /// Returns the IP address of this node to which the client connected.
+    pub(crate) fn local_ip(&self) -> Option<IpAddr> {
+        self.local.parse().ok().map(|local: SocketAddr| local.ip().to_canonical())
     }
 
     /// Sets whether the list shows the client as a monitor.
@@ -235,6 +247,7 @@ impl Clients {
             patterns: 0,
             shards: 0,
             readonly: false,
+            sees_replica: None,
             caches: None,
             query_bytes: 0,
             output_bytes: 0,

@@ -29,6 +29,8 @@ pub struct Candidates {
     pub nodes: Vec<Candidate>,
     /// The primary of each database that is kept together, by its number; `None` while none is up.
     pub primaries: BTreeMap<u16, Option<NodeId>>,
+    /// The nodes that have a complete copy of each of these databases.
+    pub holders: BTreeMap<u16, Vec<NodeId>>,
     /// Whether all hosts and databases have the same master.
     pub has_single_master: bool,
 }

@@ -40,11 +40,16 @@ pub(super) fn candidates(node: &Node, state: &ClusterState, local: Option<IpAddr
         let home = home_of(numbering.databases.stored(number));
         (number, state.primary(home).filter(|primary| state.is_up(*primary)))
     };
+    let holders_of = |number| {
+        let copies = state.partition(home_of(numbering.databases.stored(number)));
+        (number, copies.into_iter().flat_map(|copies| copies.in_sync()).map(|copy| copy.node).collect())
+    };
     Candidates {
         epoch: state.epoch,
         own: own.is_some().then_some(node.id),
         nodes: state.members.values().map(candidate).collect(),
         primaries: numbering.databases.together().map(primary_of).collect(),
+        holders: numbering.databases.together().map(holders_of).collect(),
         has_single_master: node.settings.single_master,
     }
 }

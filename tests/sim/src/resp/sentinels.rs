@@ -195,6 +195,7 @@ impl Scene {
         let masters = self.settle(None).await?;
         let is_steady = self.clients.iter().flat_map(Client::pools).all(|pool| pool.switches == 0);
         demand(is_steady, || format!("a client switches while nothing fails: {:?}", self.clients))?;
+        self.check_tunnel(masters[0]).await?;
         for round in 0..ROUNDS {
             let mishap = if round == 0 { mishaps[seed as usize % mishaps.len()] } else { any(rng, &mishaps) };
             self.disturb(mishap, any(rng, &masters), &masters).await?;

@@ -24,7 +24,8 @@ const NOT_DRAWN: [(&str, &str); 9] = [
     (
         "they admit peers, clients or commands, and change no write",
         "http_token cluster_secret_file insecure requirepass aclfile protected_mode tls_cert tls_key tls_ca \
-         tls_auth_clients max_clients debug_commands databases max_value_bytes cluster_second_secret_file",
+         tls_auth_clients max_clients debug_commands databases max_value_bytes cluster_second_secret_file \
+         sentinel_open",
     ),
     (
         "they act before a node is assembled, where only real processes run",

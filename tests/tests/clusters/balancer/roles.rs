@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::{Builder, eventually, free_port, with_cluster};
+use tokio::task::block_in_place;
 
 use super::{LIMIT, STEP};
 use crate::calls::{ask, talk};
@@ -84,5 +85,37 @@ fn program_that_polls_for_replicas_makes_no_node_a_replica_for_its_neighbours() 
         }
         ask(sentinel, "sentinel slaves mymaster")?;
         all_are_masters("SE.Redis")
+    });
+}
+
+/// Connects as StackExchange.Redis does, which learns a role only now.
+fn greet(addr: &str, role: &str) -> Result<Wire> {
+    let mut wire = Wire::connect(addr)?;
+    talk(&mut wire, &[("CLIENT SETINFO lib-name SE.Redis", "OK"), ("SENTINEL MASTERS", "name mymaster *")])?;
+    let info = ask(&mut wire, "INFO replication")?;
+    ensure!(info.contains(&format!("role:{role}")), "{info}");
+    Ok(wire)
+}
+
+#[test]
+fn node_whose_role_changes_closes_the_connections_that_know_the_former_one() {
+    let builder = Builder::new(3).sync("never").variable("CASKADE_SINGLE_MASTER", "true");
+    with_cluster(builder, LIMIT, async |cluster| {
+        wait_until_ready(cluster).await?;
+        let mut addrs = cluster.addrs();
+        let old = single_master(&addrs).await?;
+        addrs.remove(old);
+        let mut informed = addrs.iter().map(|addr| greet(addr, "slave")).collect::<Result<Vec<_>>>()?;
+        cluster.node_mut(old)?.kill9()?;
+        let new = single_master(&addrs).await?;
+        ensure!(block_in_place(|| informed[new].read_to_end())?.is_empty());
+        talk(&mut informed[1 - new], &[("PING", "PONG")])?;
+
+        let mut informed = greet(&addrs[new], "master")?;
+        let mut plain = Wire::connect(&addrs[new])?;
+        ask(&mut plain, "INFO")?;
+        cluster.node_mut(old)?.restart().await?;
+        ensure!(block_in_place(|| informed.read_to_end())?.is_empty());
+        talk(&mut plain, &[("PING", "PONG")])
     });
 }

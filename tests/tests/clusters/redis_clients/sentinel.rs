@@ -7,12 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::prometheus::fetch;
-use caskade_tests::{Builder, Cluster, NodeJs, Program, Python, eventually, run_for, with_cluster};
+use caskade_tests::{
+    Builder, Cluster, NodeJs, Program, Python, eventually, free_port, run_for, with_cluster,
+};
 use tempfile::TempDir;
 use tokio::task::block_in_place;
 
 use super::script;
 use crate::calls::{ask, shown, talk};
+use crate::real_programs::wait_until_ready;
 
 const LIMIT: Duration = Duration::from_secs(400);
 const STEP: Duration = Duration::from_secs(60);
@@ -214,9 +217,111 @@ fn clients_read_from_replicas_and_operators_get_answers() {
         command.args(&addrs);
         run_for(command, STEP).await?.success()?;
         let mut wire = connect(&addrs[0], &[("SENTINEL CKQUORUM mymaster", "OK 3 usable*")])?;
-        ensure!(ask(&mut wire, "SENTINEL FAILOVER mymaster")?.contains("caskctl node drain"));
         let id = ask(&mut wire, "SENTINEL MYID")?;
         ensure!(ask(&mut Wire::connect(&addrs[1])?, "SENTINEL SENTINELS mymaster")?.contains(&id));
         Ok(())
     });
+}
+
+#[test]
+fn sentinels_flag_a_crashed_node_before_it_is_declared_down() {
+    with_cluster(Builder::new(3).sync("never").arg("--lease-ms", "60000"), LIMIT, async |cluster| {
+        wait_until_ready(cluster).await?;
+        let old = master(cluster, SPREAD.1, None).await?;
+        let sentinel = &mut Wire::connect(&cluster.node((old + 1) % 3)?.addr())?;
+        ensure!(ask(sentinel, "SENTINEL MASTER mymaster")?.contains("flags master "));
+        for (node, question, flags) in [
+            ((old + 2) % 3, "SENTINEL REPLICAS mymaster", "flags slave,disconnected "),
+            (old, "SENTINEL MASTER mymaster", "flags master,disconnected "),
+        ] {
+            cluster.node_mut(node)?.kill9()?;
+            eventually(flags, STEP, async || {
+                let reply = ask(sentinel, question)?;
+                ensure!(reply.contains(flags), "{reply}");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn node_redis_follows_a_kill_and_a_planned_stop() {
+    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+        let addrs = cluster.addrs();
+        let folder = tempfile::tempdir()?;
+        let mut command = NodeJs::install().await?.command(&script("with_node_redis.js"));
+        command.arg(SPREAD.1).args(&addrs);
+        cluster.wait_converged(STEP).await?;
+        let mut program = Program::start(command, &folder.path().join("node-redis"))?;
+        let arrive = async |node: usize| {
+            let has_arrived = async || connect(&addrs[node], &[("GET at:node-redis", &addrs[node])]);
+            eventually("node-redis uses the master", STEP, has_arrived)
+                .await
+                .with_context(|| program.output())
+        };
+        let first = master(cluster, SPREAD.1, None).await?;
+        arrive(first).await?;
+        cluster.node_mut(first)?.kill9()?;
+        let second = master(cluster, SPREAD.1, Some(first)).await?;
+        arrive(second).await?;
+        cluster.node_mut(first)?.restart().await?;
+        cluster.wait_converged(STEP).await?;
+        cluster.node_mut(second)?.stop().await?;
+        let mut last = arrive(master(cluster, SPREAD.1, Some(second)).await?).await?;
+        eventually("the client is asked to end", STEP, async || talk(&mut last, &[("SET done 1", "OK")]))
+            .await?;
+        ensure!(program.wait(STEP).await?.success(), "{}", program.output());
+        Ok(())
+    });
+}
+
+#[test]
+fn failover_switches_the_master_and_needs_the_right_to_drain() {
+    with_cluster(Builder::new(3).sync("never").arg("--together", "1"), LIMIT, async |cluster| {
+        cluster.wait_converged(STEP).await?;
+        let addr = cluster.node(0)?.addr();
+        let failover = "SENTINEL FAILOVER mymaster-1";
+        let user = format!("ACL SETUSER app on >pw {}", documented_rules("+sentinel ")?);
+        connect(&addr, &[(&user, "OK"), ("AUTH app pw", "OK"), (failover, "NOPERM*")])?;
+        let first = master(cluster, TOGETHER.1, None).await?;
+        let mut listener = connect(&addr, &[("SUBSCRIBE +switch-master", "subscribe*")])?;
+        connect(&addr, &[(failover, "OK")])?;
+        let second = master(cluster, TOGETHER.1, Some(first)).await?;
+        let addrs = cluster.addrs();
+        let switch = format!("{} {} {}", TOGETHER.1, addrs[first], addrs[second]).replace(':', " ");
+        while !shown(&block_in_place(|| listener.read())?).ends_with(&switch) {}
+        // Of the two nodes that have the database, only the drained one is left.
+        connect(&addr, &[(failover, "NOGOODSLAVE*")]).map(drop)
+    });
+}
+
+#[test]
+fn open_sentinel_port_needs_no_login_for_the_discovery_and_for_nothing_else() -> Result<()> {
+    let port = format!("127.0.0.1:{}", free_port()?);
+    let builder = Builder::new(1).arg("--sentinel-listen", &port).variable("CASKADE_SENTINEL_OPEN", "true");
+    with_cluster(builder, LIMIT, async |cluster| {
+        let addr = cluster.node(0)?.addr();
+        let own = addr.replace(':', " ");
+        let mut admin = connect(&addr, &[("ACL SETUSER default resetpass >secret", "OK")])?;
+        connect(&addr, &[(WHO, "NOAUTH*"), ("HELLO 3", "NOAUTH*"), ("PING", "NOAUTH*")])?;
+        let mut stranger = connect(&port, &[(WHO, &own), ("SENTINEL MASTERS", "name mymaster *")])?;
+        let others = "INFO; CLIENT LIST; CLIENT KILL TYPE normal; CLIENT PAUSE 1; CLIENT TRACKING ON BCAST; \
+            COMMAND; SENTINEL FAILOVER mymaster; SUBSCRIBE news; SUBSCRIBE +switch-master news; PSUBSCRIBE *";
+        others.split("; ").try_for_each(|line| talk(&mut stranger, &[(line, "NOAUTH*")]))?;
+        talk(
+            &mut stranger,
+            &[("GET k", "ERR unknown command*"), ("SUBSCRIBE +switch-master", "subscribe*")],
+        )?;
+        connect(&port, &[("AUTH secret", "OK"), ("INFO server", "# Server*")])?;
+
+        talk(&mut admin, &[("SET done 1", "OK")])?;
+        let mut command = NodeJs::install().await?.command(&script("with_node_redis.js"));
+        command.args([SPREAD.1, &port]).env("PASSWORD", "secret");
+        run_for(command, STEP).await?.success()?;
+        let Some(python) = Python::with(&["redis"]).await? else { return Ok(()) };
+        python.run(&script("with_open_sentinel.py"), [port.clone(), "secret".to_owned()]).await.map(drop)
+    });
+    Ok(())
 }

@@ -51,16 +51,21 @@ const CHANGES: &[(&str, &[&str])] = &[
 /// administrator's and changes something.
 pub(super) fn run(command: &Command, context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if command.kind == Kind::Barrier && is_change(command.name, args) {
-        let user = context.client.session.user();
-        let (name, shown) = (escape::line(&user.name), shown(command.name, args, context.server.access()));
-        let message = format!("user {name} at {} sent {shown}", context.client.peer);
-        context.server.node.note_admin(message);
+        note(context, command.name, args);
     }
     if context.client.database.is_plain() {
         return command.run(context, args);
     }
     let stored = with_stored_keys(&context.client.database, command, args).map_err(|it| context.abort(it))?;
     command.run(context, stored.as_ref().map_or(args, OwnedArgs::as_args))
+}
+
+/// Reports a command as an event.
+pub(super) fn note(context: &Context<'_>, command: &str, args: Args<'_>) {
+    let user = context.client.session.user();
+    let name = escape::line(&user.name);
+    let shown = shown(command, args, context.server.access());
+    context.server.node.note_admin(format!("user {name} at {} sent {shown}", context.client.peer));
 }
 
 fn is_change(name: &str, args: Args<'_>) -> bool {

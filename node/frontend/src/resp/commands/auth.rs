@@ -6,6 +6,7 @@ use super::client_list::{describe, printable};
 use super::cluster::mode;
 use super::command::Command;
 use super::context::{Context, Handled, Reply};
+use super::discovery;
 use super::errors::{integer, syntax_error};
 use super::pubsub::topics_of;
 use super::roles::chosen_master;
@@ -38,6 +39,12 @@ pub(super) fn check(command: &Command, context: &Context<'_>, args: Args<'_>) ->
     }
     // Backups need this answer, also those of users whose rules are older than the command. It shows no key.
     if args.len() == 1 && command.name == "cask.databases" && access.is_admitted(&client.session) {
+        return Ok(());
+    }
+    if !access.is_admitted(&client.session)
+        && discovery::is_open(context)
+        && discovery::includes(command, args)
+    {
         return Ok(());
     }
     let asked = Asked::new(command.name, args.get(1));
@@ -124,7 +131,7 @@ pub(super) fn hello(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             greet(context, protocol, name)
         });
     }
-    if !context.server.access().is_admitted(&context.client.session) {
+    if !context.server.access().is_admitted(&context.client.session) && !discovery::is_open(context) {
         return Err(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
                     <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
@@ -169,7 +176,11 @@ fn greet(context: &mut Context<'_>, protocol: Protocol, name: Option<String>) ->
     }
     context.client.protocol = protocol;
     context.to.protocol = protocol;
-    let role = if chosen_master(context).is_some() { "replica" } else { "master" };
+    let role = if chosen_master(context.server, context.client.peer.ip(), context.client.local).is_some() {
+        "replica"
+    } else {
+        "master"
+    };
     let (to, id, is_of_sentinel) = (&mut context.to, context.client.id, context.client.is_of_sentinel);
     to.map(if is_of_sentinel { 6 } else { 7 });
     to.name("server");

@@ -6,6 +6,7 @@
 //! links them. So the nodes report these hosts to each other.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,8 +14,10 @@ use caskade_base::host::instant;
 use caskade_commands::spec::flags;
 
 use super::referrals::CUT_OFF_AFTER;
+use super::roles::close_misinformed;
 use super::switch::announce_present;
 use super::table::TABLE;
+use crate::clients::Shown;
 use crate::resp::state::ServerState;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -24,7 +27,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 const UNREPORTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Follows the lease of this node and the states of the others.
-pub(in crate::resp) async fn watch(server: &ServerState) -> ! {
+pub(in crate::resp) async fn watch(server: &Arc<ServerState>) -> ! {
     tokio::select! {
         biased;
         never = follow_lease(server) => never,
@@ -33,7 +36,7 @@ pub(in crate::resp) async fn watch(server: &ServerState) -> ! {
     }
 }
 
-async fn follow_lease(server: &ServerState) -> ! {
+async fn follow_lease(server: &Arc<ServerState>) -> ! {
     // Checks are counted, so that a process that was frozen gets the same time to renew its lease.
     let mut missed = 0_u128;
     loop {
@@ -47,6 +50,7 @@ async fn follow_lease(server: &ServerState) -> ! {
         if missed == CUT_OFF_AFTER.as_millis() / CHECK_EVERY.as_millis() + 1 {
             disconnect(server);
         }
+        close_misinformed(server);
         tokio::time::sleep(CHECK_EVERY).await;
     }
 }
@@ -73,20 +77,22 @@ async fn report_hosts(server: &ServerState) -> ! {
     }
 }
 
-/// Closes the connections that may be those of Sentinel clients. Readers of stale values and operators keep
-/// theirs, because the node still serves them.
+/// Closes the connections that may be those of Sentinel clients.
 fn disconnect(server: &ServerState) {
     if !server.referrals.has_any() {
         return;
     }
     for client in server.clients.all() {
         let is_young = instant().saturating_duration_since(client.since) < UNREPORTED_WITHIN;
-        let shown = client.shown();
-        let is_served = shown.readonly || is_of_operator(shown.command);
-        if (is_young || server.referrals.has(client.peer.ip())) && !is_served {
+        if (is_young || server.referrals.has(client.peer.ip())) && !is_still_served(&client.shown()) {
             client.end();
         }
     }
+}
+
+/// Returns whether a node serves this client in any state: a reader of stale values, or an operator.
+pub(super) fn is_still_served(client: &Shown) -> bool {
+    client.readonly || is_of_operator(client.command)
 }
 
 /// Returns whether this is a command by which `caskctl` watches or repairs the cluster.

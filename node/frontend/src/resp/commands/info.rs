@@ -14,7 +14,7 @@ use caskade_engine::task::TaskState;
 use super::cluster::mode;
 use super::config::listens_on;
 use super::context::{Context, Handled, later};
-use super::roles::{followed_master, sentinel_section};
+use super::roles::{followed_master, note_reported, sentinel_section};
 use crate::access::Denials;
 use crate::databases::capacity::limit_of;
 use crate::limits::ClientLimits;
@@ -73,6 +73,10 @@ pub(super) fn info(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         blocked: context.server.clients.all().iter().filter(|client| client.waits()).count(),
         certificate_end_s: front_end.security.tls.as_ref().map_or(0, |tls| tls.end_s()),
     };
+    // Many clients send a plain INFO in their greeting, and do not act on the role.
+    if !is_of_sentinel && asked.iter().any(|name| name == "replication") {
+        note_reported(context, readings.followed.is_some());
+    }
     let text = async move {
         let mut text = String::new();
         for section in sections {

@@ -18,7 +18,7 @@ const WAYS: &[(&[&str], &str)] = &[
          dump.rdb`, to follow changes `caskctl watch`",
     ),
     (
-        &["failover", "cluster|failover", "sentinel|failover"],
+        &["failover", "cluster|failover"],
         "failover is automatic; to move the primaries off a node run `caskctl node drain NODE`",
     ),
     (&["shutdown"], "a node stops on SIGTERM or Ctrl-C; to remove it for good run `caskctl plan leave NODE`"),

@@ -27,6 +27,7 @@ mod config;
 mod context;
 mod databases;
 mod describe;
+mod discovery;
 mod dump;
 mod durability;
 mod errors;

@@ -59,7 +59,8 @@ fn need_of_row(row: &Command, args: Args<'_>) -> Need {
         | "cluster|getkeysinslot"
         | "config|rewrite"
         | "function|dump"
-        | "function|list" => true,
+        | "function|list"
+        | "sentinel|failover" => true,
         "cask.backup" | "cask.databases" => !is(1, row.reading_forms),
         "cask.cluster" => is(1, &["getkeysinslot"]),
         "cask.config" => is(1, &["set", "reset"]),
@@ -93,7 +94,7 @@ mod tests {
             timeout 1; CASK.CONFIG RESET timeout; CASK.BACKUP 1; CASK.DATABASES LIMIT 0 OFF; \
             CASK.DATABASES TOGETHER 1; CASK.PLAN THROTTLE 1; CASK.PLAN STAGE REBALANCE; CASK.COMMIT \
             STAGED t; CASK.DRAIN n; CASK.GIVEUP all CONFIRM w; CASK.CHANGES 0 FROM 0; CASK.MOMENT TAKE; \
-            CASK.PREFIX p; CLUSTER GETKEYSINSLOT 0 1";
+            CASK.PREFIX p; SENTINEL FAILOVER m; CLUSTER GETKEYSINSLOT 0 1";
         for line in lines.split("; ") {
             assert_eq!(need_of(line), Need::Present, "{line}");
         }

@@ -1,28 +1,64 @@
 //! The role that a node reports to a connection, in ROLE, INFO and HELLO. Every node takes writes in any
 //! role.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::context::{Context, Handled, Reply};
+use super::failover::is_still_served;
 use super::sentinel::{Described, listed_names};
 use crate::node::ClientPlace;
 use crate::resp::parser::Args;
+use crate::resp::state::ServerState;
 
-/// The library that sends no write to a replica, and needs no replica to say that it is one.
-const WRITES_TO_MASTERS_ONLY: &str = "SE.Redis";
+/// The name of StackExchange.Redis. It sends no write to a replica, and needs no replica to say that it is
+/// one.
+pub(super) const STACK_EXCHANGE: &str = "SE.Redis";
 
-/// Returns the master of which this node is a replica by the setting `single_master`.
-pub(super) fn chosen_master(context: &Context<'_>) -> Option<ClientPlace> {
-    if !context.server.front_end.configured.borrow().node.single_master {
+/// Returns the master of which this node is a replica for a host, by the setting `single_master`.
+pub(super) fn chosen_master(
+    server: &Arc<ServerState>,
+    host: IpAddr,
+    local: Option<IpAddr>,
+) -> Option<ClientPlace> {
+    if !server.front_end.configured.borrow().node.single_master {
         return None;
     }
-    let cluster = Described::to(context);
-    let master = cluster.candidates.single_master();
+    let cluster = Described::to_host(server, host, local).within_reach();
+    // A client that this node's sentinel has sent here rejects a replica, and reaches no other node.
+    let is_referred = server.referrals.has(host);
+    let named = cluster.master(b"").filter(|named| is_referred && Some(named.id) == cluster.candidates.own);
     // The others choose a new master while this node is cut off.
-    match master {
+    match named.or_else(|| cluster.candidates.single_master()) {
         Some(master) if Some(master.id) != cluster.candidates.own => Some(master.place.clone()),
         Some(_) if cluster.serves() => None,
         _ => Some(ClientPlace::default()),
+    }
+}
+
+/// Notes the role that a connection has asked for and got.
+pub(super) fn note_reported(context: &Context<'_>, is_replica: bool) {
+    context.client.registered.show(|shown| shown.sees_replica = Some(is_replica));
+}
+
+/// Closes the connections that have asked for the role, and would get another one now. A sentinel of Redis
+/// closes all clients of a server whose role it changes, and StackExchange.Redis asks only when it connects.
+pub(super) fn close_misinformed(server: &Arc<ServerState>) {
+    if !server.front_end.configured.borrow().node.single_master {
+        return;
+    }
+    let mut roles = BTreeMap::new();
+    for client in server.clients.all() {
+        let Some(sees_replica) = client.sees_replica() else { continue };
+        let host = client.peer.ip();
+        let local = client.local_ip();
+        // The role depends on no other property of the host.
+        let kind = (local, server.referrals.has(host), server.referrals.arrivals.is_stranded(host));
+        let is_replica = *roles.entry(kind).or_insert_with(|| chosen_master(server, host, local).is_some());
+        if is_replica != sees_replica && !is_still_served(&client.shown()) {
+            client.end();
+        }
     }
 }
 
@@ -31,8 +67,8 @@ pub(super) fn chosen_master(context: &Context<'_>) -> Option<ClientPlace> {
 pub(super) fn followed_master(context: &Context<'_>) -> Option<ClientPlace> {
     let client = &context.client;
     let is_reader = context.server.referrals.is_reader(client.peer.ip(), client.registered.since)
-        && !client.library.starts_with(WRITES_TO_MASTERS_ONLY);
-    chosen_master(context).or_else(|| {
+        && !client.library.starts_with(STACK_EXCHANGE);
+    chosen_master(context.server, client.peer.ip(), client.local).or_else(|| {
         let cluster = is_reader.then(|| Described::to(context).within_reach())?;
         cluster.candidates.own.filter(|own| !cluster.is_any_master(*own))?;
         cluster.master(b"").map(|master| master.place.clone())
@@ -49,6 +85,7 @@ pub(super) fn role(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
         context.to.array(names.len());
         names.iter().for_each(|name| context.to.bulk(name));
     } else if let Some(master) = followed_master(context) {
+        note_reported(context, true);
         context.to.array(5);
         context.to.bulk(b"slave");
         context.to.bulk(master.host().as_bytes());
@@ -56,6 +93,7 @@ pub(super) fn role(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
         context.to.bulk(b"connected");
         context.to.integer(0);
     } else {
+        note_reported(context, false);
         context.to.array(3);
         context.to.bulk(b"master");
         context.to.integer(0);

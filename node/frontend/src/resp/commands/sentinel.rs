@@ -4,28 +4,35 @@
 //! database 3, where `NAME` is the setting `sentinel_master`; any other name means database 0. A node that is
 //! cut off from the majority names no master. `failover` reaches the clients that do not ask again.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use caskade_base::id::NodeId;
 use caskade_kv::parse_integer;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::time::timeout;
 
 use super::arrivals::{self, PEERS_TIMEOUT};
+use super::auth;
 use super::cluster::redis_id;
 use super::command::run_subcommand;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::unknown_command;
 use super::other_nodes::ask_others;
+use super::roles::STACK_EXCHANGE;
+use super::table::TABLE;
+use crate::node::AdminRequest;
 use crate::node::masters::{Candidate, Candidates, Fitness};
 use crate::resp::encoder::Encoder;
-use crate::resp::parser::Args;
+use crate::resp::parser::{Args, OwnedArgs};
 use crate::resp::reply::Refusal;
 use crate::resp::state::ServerState;
 
 const NO_MEMBER: &str = "ERR this node is no member of a cluster; ask another node";
+const NO_SUCCESSOR: &str = "NOGOODSLAVE No suitable replica to promote: no other node that this client can \
+    reach is up, has the data and is not drained; start one, or run `caskctl node undrain NODE`";
 /// The spelling of the clients that keep asking for the replicas on one connection: Redisson, Lettuce and
 /// redis-py. They check no role. Those that do so write it in lower case, or send REPLICAS.
 const POLLED: &[u8] = b"SLAVES";
@@ -45,15 +52,52 @@ pub(super) struct Described {
     local: Option<IpAddr>,
     pub(super) candidates: Candidates,
     pub(super) usual: String,
+    /// The nodes to which a link of this node has just failed.
+    disconnected: BTreeSet<NodeId>,
 }
 
 impl Described {
     /// Returns the cluster as far as addresses show which nodes the client can reach.
     pub(super) fn to(context: &Context<'_>) -> Self {
-        let server = Arc::clone(context.server);
+        Self::to_host(context.server, context.client.peer.ip(), context.client.local)
+    }
+
+    /// Returns the same for a host that has connected to the address `local`.
+    pub(super) fn to_host(server: &Arc<ServerState>, host: IpAddr, local: Option<IpAddr>) -> Self {
         let usual = server.front_end.configured.borrow().node.sentinel_master.clone();
-        let local = context.client.local;
-        Self { candidates: server.node.roster()(local), server, host: context.client.peer.ip(), local, usual }
+        let candidates = server.node.roster()(local);
+        Self { server: Arc::clone(server), host, local, candidates, usual, disconnected: BTreeSet::new() }
+    }
+
+    /// Finds those of these nodes whose link is broken. A client may learn of a crash before this node does,
+    /// so only a call shows it. As in Redis, a node that is merely silent counts as connected.
+    async fn probing(mut self, nodes: Vec<NodeId>) -> Self {
+        let front_ends = self.server.plane.front_ends();
+        let if_broken = async |node: NodeId| {
+            let answer = timeout(PEERS_TIMEOUT, front_ends.ask_node(node, vec!["sentinel-port".into()]));
+            answer.await.is_ok_and(|answer| answer.is_none()).then_some(node)
+        };
+        let others = nodes.into_iter().filter(|node| Some(*node) != self.candidates.own);
+        self.disconnected = join_all(others.map(if_broken)).await.into_iter().flatten().collect();
+        self
+    }
+
+    /// Prepares the description of the masters of these names.
+    async fn describing(self, names: Vec<Bytes>) -> Result<Self, Refusal> {
+        let described = self.referring(names.clone()).await?;
+        let masters = BTreeSet::from_iter(names.iter().filter_map(|name| Some(described.master(name)?.id)));
+        Ok(described.probing(Vec::from_iter(masters)).await)
+    }
+
+    /// Returns the flags of a node that has this role. node-redis waits forever for a dead node without them.
+    fn flags(&self, role: &str, node: &Candidate) -> String {
+        if !self.serves() {
+            format!("{role},s_down,o_down")
+        } else if self.disconnected.contains(&node.id) {
+            format!("{role},disconnected")
+        } else {
+            role.to_owned()
+        }
     }
 
     /// Leaves only this node to a stranded host.
@@ -90,6 +134,16 @@ impl Described {
         self.candidates.master(self.host, database_of(name, &self.usual))
     }
 
+    /// Returns whether a healthy node can replace the master of this name. For a database that is kept
+    /// together, that node needs a complete copy.
+    fn has_successor(&self, name: &[u8]) -> bool {
+        let database = if self.candidates.has_single_master { 0 } else { database_of(name, &self.usual) };
+        let holders = self.candidates.holders.get(&database);
+        let master = self.master(name).map(|master| master.id);
+        let mut others = self.candidates.nodes.iter().filter(|it| it.is_reachable && Some(it.id) != master);
+        others.any(|it| it.fitness == Fitness::Healthy && holders.is_none_or(|all| all.contains(&it.id)))
+    }
+
     /// Returns whether a node is the host's master under any name.
     pub(super) fn is_any_master(&self, node: NodeId) -> bool {
         let names =
@@ -110,12 +164,11 @@ impl Described {
     }
 
     fn write_master(&self, name: &[u8], to: &mut Encoder<'_>) {
-        let flags = if self.serves() { "master" } else { "master,s_down,o_down" };
         match self.master(name) {
             Some(master) => describe(
                 &self.candidates,
                 master,
-                (name, flags),
+                (name, &self.flags("master", master)),
                 &[("num-slaves", self.replicas(name).len().to_string())],
                 to,
             ),
@@ -146,14 +199,19 @@ pub(super) fn master(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     context.server.referrals.note_name(&name);
     let cluster = Described::to(context);
     cluster.master(&name).ok_or(NO_MEMBER)?;
-    later(context, cluster.referring(vec![name.clone()]), move |cluster, to| cluster.write_master(&name, to))
+    later(context, cluster.describing(vec![name.clone()]), move |cluster, to| cluster.write_master(&name, to))
 }
 
 /// `SENTINEL MASTERS`
 pub(super) fn masters(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     let cluster = Described::to(context);
     let mut names = listed_names(&cluster.usual, &cluster.candidates);
-    later(context, cluster.referring(names.clone()), move |cluster, to| {
+    // This library asks every server in its greeting, and does not follow the answer.
+    let is_greeting = context.client.library.starts_with(STACK_EXCHANGE);
+    let asked = names.clone();
+    let described =
+        async move { if is_greeting { Ok(cluster.within_reach()) } else { cluster.describing(asked).await } };
+    later(context, described, move |cluster, to| {
         names.retain(|name| cluster.master(name).is_some());
         to.array(names.len());
         names.iter().for_each(|name| cluster.write_master(name, to));
@@ -166,15 +224,19 @@ pub(super) fn replicas(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let cluster = Described::to(context).within_reach();
     let is_polling = std::mem::replace(&mut context.client.has_asked_sentinel, true) && args.get(1) == POLLED;
     let may_check_role = !is_polling && !cluster.candidates.has_single_master;
+    let listed = Vec::from_iter(cluster.replicas(&name).iter().map(|node| node.id));
     let announced = async move {
         let host = Bytes::from(cluster.host.to_string());
         cluster.server.referrals.note_host(cluster.host, true);
-        if may_check_role {
-            cluster.server.referrals.note_reader(&host);
-            // The client checks the role as soon as it has the reply.
-            drop(timeout(PEERS_TIMEOUT, ask_others(&cluster.server, vec!["reader".into(), host])).await);
-        }
-        Ok(cluster)
+        let server = Arc::clone(&cluster.server);
+        let announce = async {
+            if may_check_role {
+                server.referrals.note_reader(&host);
+                // The client checks the role as soon as it has the reply.
+                drop(timeout(PEERS_TIMEOUT, ask_others(&server, vec!["reader".into(), host])).await);
+            }
+        };
+        Ok(join(cluster.probing(listed), announce).await.0)
     };
     later(context, announced, move |cluster, to| {
         let Some(master) = cluster.master(&name).filter(|_| cluster.serves()) else { return to.array(0) };
@@ -189,7 +251,7 @@ pub(super) fn replicas(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         to.array(replicas.len());
         for node in replicas {
             let name = format!("{}:{}", node.place.host(), node.place.port);
-            describe(&cluster.candidates, node, (name.as_bytes(), "slave"), &link, to);
+            describe(&cluster.candidates, node, (name.as_bytes(), &cluster.flags("slave", node)), &link, to);
         }
     })
 }
@@ -219,6 +281,30 @@ pub(super) fn sentinels(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
             describe(&candidates, node, (redis_id(node.id).as_bytes(), "sentinel"), &more, to);
         }
     })
+}
+
+/// `SENTINEL FAILOVER name`: drains the client's master, and replies when it has handed over.
+pub(super) fn failover(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    let name = args.bytes(2);
+    let cluster = Described::to(context).within_reach();
+    let old = cluster.master(&name).ok_or(NO_MEMBER)?;
+    let node = old.id.to_string();
+    // The rule `+sentinel`, which every Sentinel client has, must not let it drain nodes.
+    let words = OwnedArgs::of([&b"cask.drain"[..], node.as_bytes()].into_iter());
+    let drain = TABLE.find(words.as_args()).ok_or_else(|| unknown_command(words.as_args()))?;
+    auth::check(drain, context, words.as_args())?;
+    if !cluster.has_successor(&name) {
+        return Err(NO_SUCCESSOR.into());
+    }
+    if old.fitness == Fitness::Departing {
+        return Err("INPROG Failover already in progress".into());
+    }
+    super::audit::note(context, "sentinel", args);
+    let drained = async move {
+        let answer = cluster.server.node.admin(AdminRequest::Drain { node }, cluster.local).await;
+        answer.map_err(|why| Refusal::from(format!("ERR {why}")))
+    };
+    later(context, drained, |_, to| to.ok())
 }
 
 /// `SENTINEL CKQUORUM name`

@@ -1,7 +1,7 @@
 //! The message `+switch-master` of Sentinel, for each subscriber whose master has changed.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use caskade_base::channels::Topic;
@@ -80,7 +80,7 @@ fn announce(server: &ServerState, before: &Roster, after: &Roster) {
     let mut changes = BTreeMap::new();
     let mut clients = BTreeMap::new();
     for client in server.clients.all() {
-        let local = client.local.parse().ok().map(|local: SocketAddr| local.ip().to_canonical());
+        let local = client.local_ip();
         changes.entry(local).or_insert_with(|| change_at(local));
         clients.insert(client.id, (client.peer.ip(), local));
     }
