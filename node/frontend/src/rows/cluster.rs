@@ -57,7 +57,7 @@ rows! {
         .docs("<name>", "Lists the other nodes that are up."),
     sentinel::replicas => spec("sentinel|slaves", 3, GROUP, NOSCRIPT | LOADING | STALE).of(Cluster)
         .docs("<name>", "Is the older name of REPLICAS."),
-    sentinel::failover => spec("sentinel|failover", 3, GROUP, OF_ADMIN).of(Cluster)
+    rehearsal::failover => spec("sentinel|failover", 3, GROUP, OF_ADMIN).of(Cluster)
         .docs("<name>", "Drains the master of this name, so that its clients switch to another node."),
     sentinel::check_quorum => spec("sentinel|ckquorum", 3, GROUP, NOSCRIPT | LOADING | STALE).of(Cluster)
         .docs("<name>", "Fails with NOQUORUM while this node has no majority."),

@@ -43,7 +43,7 @@ pub(super) fn check(command: &Command, context: &Context<'_>, args: Args<'_>) ->
     }
     if !access.is_admitted(&client.session)
         && discovery::is_open(context)
-        && discovery::includes(command, args)
+        && discovery::includes(command, context, args)
     {
         return Ok(());
     }

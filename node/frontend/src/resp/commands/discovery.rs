@@ -7,7 +7,6 @@
 
 use super::command::Command;
 use super::context::Context;
-use super::table::TABLE;
 use crate::resp::parser::Args;
 
 const COMMANDS: &str = "client|id client|setinfo client|setname ping punsubscribe role unsubscribe \
@@ -23,9 +22,9 @@ pub(super) fn is_open(context: &Context<'_>) -> bool {
 }
 
 /// Returns whether a command belongs to the discovery of masters.
-pub(super) fn includes(command: &Command, args: Args<'_>) -> bool {
+pub(super) fn includes(command: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
     let is_in = |list: &str, word: &[u8]| list.split(' ').any(|listed| listed.as_bytes() == word);
-    match TABLE.subcommand(args.get(0), args.get(1)).unwrap_or(command).name {
+    match context.table.subcommand(args.get(0), args.get(1)).unwrap_or(command).name {
         "subscribe" | "psubscribe" => args.from(1).all(|topic| is_in(TOPICS, topic)),
         name => is_in(COMMANDS, name.as_bytes()),
     }

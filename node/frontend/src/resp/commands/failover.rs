@@ -5,6 +5,7 @@
 //! connections. A client asks on one connection, perhaps to another node, and works on others: only its host
 //! links them. So the nodes report these hosts to each other.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use caskade_base::host::instant;
 use caskade_commands::spec::flags;
 
 use super::referrals::CUT_OFF_AFTER;
-use super::roles::close_misinformed;
+use super::roles::chosen_master;
 use super::switch::announce_present;
 use super::table::TABLE;
 use crate::clients::Shown;
@@ -90,8 +91,28 @@ fn disconnect(server: &ServerState) {
     }
 }
 
+/// Closes the connections that have asked for the role, and would get another one now. A sentinel of Redis
+/// closes all clients of a server whose role it changes, and StackExchange.Redis asks only when it connects.
+fn close_misinformed(server: &Arc<ServerState>) {
+    if !server.front_end.configured.borrow().node.single_master {
+        return;
+    }
+    let mut roles = BTreeMap::new();
+    for client in server.clients.all() {
+        let Some(sees_replica) = client.sees_replica() else { continue };
+        let host = client.peer.ip();
+        let local = client.local_ip();
+        // The role depends on no other property of the host.
+        let kind = (local, server.referrals.has(host), server.referrals.arrivals.is_stranded(host));
+        let is_replica = *roles.entry(kind).or_insert_with(|| chosen_master(server, host, local).is_some());
+        if is_replica != sees_replica && !is_still_served(&client.shown()) {
+            client.end();
+        }
+    }
+}
+
 /// Returns whether a node serves this client in any state: a reader of stale values, or an operator.
-pub(super) fn is_still_served(client: &Shown) -> bool {
+fn is_still_served(client: &Shown) -> bool {
     client.readonly || is_of_operator(client.command)
 }
 

@@ -54,6 +54,7 @@ mod pubsub;
 mod range;
 mod record;
 mod referrals;
+mod rehearsal;
 mod roles;
 mod scripting;
 mod selection;

@@ -1,20 +1,14 @@
 //! The role that a node reports to a connection, in ROLE, INFO and HELLO. Every node takes writes in any
 //! role.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::context::{Context, Handled, Reply};
-use super::failover::is_still_served;
-use super::sentinel::{Described, listed_names};
+use super::sentinel::{Described, STACK_EXCHANGE, listed_names};
 use crate::node::ClientPlace;
 use crate::resp::parser::Args;
 use crate::resp::state::ServerState;
-
-/// The name of StackExchange.Redis. It sends no write to a replica, and needs no replica to say that it is
-/// one.
-pub(super) const STACK_EXCHANGE: &str = "SE.Redis";
 
 /// Returns the master of which this node is a replica for a host, by the setting `single_master`.
 pub(super) fn chosen_master(
@@ -40,26 +34,6 @@ pub(super) fn chosen_master(
 /// Notes the role that a connection has asked for and got.
 pub(super) fn note_reported(context: &Context<'_>, is_replica: bool) {
     context.client.registered.show(|shown| shown.sees_replica = Some(is_replica));
-}
-
-/// Closes the connections that have asked for the role, and would get another one now. A sentinel of Redis
-/// closes all clients of a server whose role it changes, and StackExchange.Redis asks only when it connects.
-pub(super) fn close_misinformed(server: &Arc<ServerState>) {
-    if !server.front_end.configured.borrow().node.single_master {
-        return;
-    }
-    let mut roles = BTreeMap::new();
-    for client in server.clients.all() {
-        let Some(sees_replica) = client.sees_replica() else { continue };
-        let host = client.peer.ip();
-        let local = client.local_ip();
-        // The role depends on no other property of the host.
-        let kind = (local, server.referrals.has(host), server.referrals.arrivals.is_stranded(host));
-        let is_replica = *roles.entry(kind).or_insert_with(|| chosen_master(server, host, local).is_some());
-        if is_replica != sees_replica && !is_still_served(&client.shown()) {
-            client.end();
-        }
-    }
 }
 
 /// Returns the master of which this node is a replica for a connection. Without the setting, that is a guess:

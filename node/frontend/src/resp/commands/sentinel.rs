@@ -15,24 +15,21 @@ use futures::future::{join, join_all};
 use tokio::time::timeout;
 
 use super::arrivals::{self, PEERS_TIMEOUT};
-use super::auth;
 use super::cluster::redis_id;
 use super::command::run_subcommand;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::unknown_command;
 use super::other_nodes::ask_others;
-use super::roles::STACK_EXCHANGE;
-use super::table::TABLE;
-use crate::node::AdminRequest;
 use crate::node::masters::{Candidate, Candidates, Fitness};
 use crate::resp::encoder::Encoder;
-use crate::resp::parser::{Args, OwnedArgs};
+use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 use crate::resp::state::ServerState;
 
-const NO_MEMBER: &str = "ERR this node is no member of a cluster; ask another node";
-const NO_SUCCESSOR: &str = "NOGOODSLAVE No suitable replica to promote: no other node that this client can \
-    reach is up, has the data and is not drained; start one, or run `caskctl node undrain NODE`";
+pub(super) const NO_MEMBER: &str = "ERR this node is no member of a cluster; ask another node";
+/// The name of StackExchange.Redis. It sends no write to a replica, and needs no replica to say that it is
+/// one.
+pub(super) const STACK_EXCHANGE: &str = "SE.Redis";
 /// The spelling of the clients that keep asking for the replicas on one connection: Redisson, Lettuce and
 /// redis-py. They check no role. Those that do so write it in lower case, or send REPLICAS.
 const POLLED: &[u8] = b"SLAVES";
@@ -136,7 +133,7 @@ impl Described {
 
     /// Returns whether a healthy node can replace the master of this name. For a database that is kept
     /// together, that node needs a complete copy.
-    fn has_successor(&self, name: &[u8]) -> bool {
+    pub(super) fn has_successor(&self, name: &[u8]) -> bool {
         let database = if self.candidates.has_single_master { 0 } else { database_of(name, &self.usual) };
         let holders = self.candidates.holders.get(&database);
         let master = self.master(name).map(|master| master.id);
@@ -281,30 +278,6 @@ pub(super) fn sentinels(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
             describe(&candidates, node, (redis_id(node.id).as_bytes(), "sentinel"), &more, to);
         }
     })
-}
-
-/// `SENTINEL FAILOVER name`: drains the client's master, and replies when it has handed over.
-pub(super) fn failover(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let name = args.bytes(2);
-    let cluster = Described::to(context).within_reach();
-    let old = cluster.master(&name).ok_or(NO_MEMBER)?;
-    let node = old.id.to_string();
-    // The rule `+sentinel`, which every Sentinel client has, must not let it drain nodes.
-    let words = OwnedArgs::of([&b"cask.drain"[..], node.as_bytes()].into_iter());
-    let drain = TABLE.find(words.as_args()).ok_or_else(|| unknown_command(words.as_args()))?;
-    auth::check(drain, context, words.as_args())?;
-    if !cluster.has_successor(&name) {
-        return Err(NO_SUCCESSOR.into());
-    }
-    if old.fitness == Fitness::Departing {
-        return Err("INPROG Failover already in progress".into());
-    }
-    super::audit::note(context, "sentinel", args);
-    let drained = async move {
-        let answer = cluster.server.node.admin(AdminRequest::Drain { node }, cluster.local).await;
-        answer.map_err(|why| Refusal::from(format!("ERR {why}")))
-    };
-    later(context, drained, |_, to| to.ok())
 }
 
 /// `SENTINEL CKQUORUM name`

@@ -10,8 +10,8 @@ use super::command::{self, Command, CommandTable, Handler, Runs};
 use super::{
     acl, all_keys, auth, backup, bits, blocking, cask, changes, client, client_list, cluster, config,
     databases, describe, dump, durability, expiry, functions, history, hyperloglog, increase, info, keys,
-    latency, memory, migrate, moment, monitor, pubsub, range, record, roles, scripting, sentinel, sort,
-    stage, strings, tracking, transactions, tuning, values, wait, watch,
+    latency, memory, migrate, moment, monitor, pubsub, range, record, rehearsal, roles, scripting, sentinel,
+    sort, stage, strings, tracking, transactions, tuning, values, wait, watch,
 };
 use crate::rows;
 
