@@ -25,6 +25,7 @@ use caskade_base::platform::own_program;
 use caskade_base::supervise::{EXIT_PART_ENDED, Part, PartEnded, Supervisor, contained};
 use caskade_config::logging::{self, Level, Log};
 use caskade_config::{CommandLine, Loaded, LogFormat, Problem, ServerArgs, Settings};
+use caskade_frontend::connection::port::Port;
 use caskade_frontend::connection::threads::ClientThreads;
 use caskade_frontend::http;
 use caskade_frontend::security::Security;
@@ -40,7 +41,7 @@ use tokio::task::JoinSet;
 use crate::lifecycle::Refusal;
 use crate::redis_flags::with_counterpart;
 use crate::runtime::check::examine;
-use crate::runtime::listener::listen;
+use crate::runtime::listener::{further_ports, listen};
 use crate::runtime::memory::{fit_allocator, within_memory};
 use crate::runtime::preflight::{self, NotStarted, Preflight};
 use crate::runtime::reload::Reload;
@@ -438,7 +439,8 @@ async fn serve(
     reload.set_node(node.clone());
     let (stop, stopping) = watch::channel(false);
     // Only now, so that a starting node keeps no client from asking another sentinel.
-    ports.sentinel = listen_if_set("Sentinel", given.sentinel_listen, &given)?;
+    ports.further.extend(listen_if_set("Sentinel", given.sentinel_listen, &given)?.map(Port::Sentinel));
+    ports.further.extend(further_ports(&given)?);
     let mut front_ends = ports.serve(&node, &room, &security, supervisor, &stopping);
     let stopped = async {
         let refusal = tokio::select! {
@@ -496,7 +498,8 @@ async fn reload_at(mut hangup: Signal, reload: Arc<Reload>) {
 struct Ports {
     redis: TcpListener,
     memcached: Option<TcpListener>,
-    sentinel: Option<TcpListener>,
+    /// The ports for Redis clients that open when the node is ready.
+    further: Vec<Port>,
     http: Option<TcpListener>,
     threads: ClientThreads,
 }
@@ -519,7 +522,7 @@ impl Ports {
         };
         let threads = ClientThreads::start(threads, supervisor);
         let threads = threads.context("cannot start the threads that serve clients")?;
-        Ok(Self { redis, memcached, sentinel: None, http, threads })
+        Ok(Self { redis, memcached, further: Vec::new(), http, threads })
     }
 
     /// Gives the reason of the wait to clients, health checks and the service manager, until the start ends.
@@ -574,7 +577,7 @@ impl Ports {
             front_ends.spawn(supervisor.essential_until(Part::HttpClients, serve));
         }
         let serve = node.clone().serve_after_start(
-            (self.redis, self.sentinel),
+            (self.redis, self.further),
             room.take_held(),
             context,
             stopping.clone(),

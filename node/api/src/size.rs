@@ -2,16 +2,18 @@
 
 const SUFFIXES: [(&str, u64); 3] = [("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10)];
 
-/// Parses a number of bytes: `64`, `1K`, `4M`, `2G` (powers of 1024), with or without a final `B` or `iB`.
-/// Returns `None` for any other text and for 2^64 bytes and more.
+/// Parses a number of bytes: `64`, `1K`, `4M`, `1.5G` (powers of 1024), with or without a final `B`, `iB` or
+/// `i`. Drops a fraction of a byte. Returns `None` for any other text and for 2^64 bytes and more.
 pub fn read_size(text: &str) -> Option<u64> {
     let upper = text.trim().to_ascii_uppercase();
-    let bare = upper.strip_suffix("IB").or_else(|| upper.strip_suffix('B')).unwrap_or(&upper);
-    let (digits, unit) = SUFFIXES
-        .iter()
-        .find_map(|(suffix, unit)| bare.strip_suffix(suffix).map(|digits| (digits, *unit)))
-        .unwrap_or((bare, 1));
-    digits.trim().parse::<u64>().ok()?.checked_mul(unit)
+    let bare = upper.strip_suffix('B').unwrap_or(&upper);
+    let binary = bare.strip_suffix('I').unwrap_or(bare);
+    let with_unit = SUFFIXES.iter().find_map(|(suffix, unit)| Some((binary.strip_suffix(suffix)?, *unit)));
+    let Some((number, unit)) = with_unit else { return bare.trim().parse().ok() };
+    let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
+    let scaled: u128 = [whole, fraction].concat().parse().ok().filter(|_| !whole.is_empty())?;
+    let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    (scaled.checked_mul(unit.into())? / scale).try_into().ok()
 }
 
 /// Returns the shortest exact form of a size.
@@ -36,10 +38,11 @@ mod tests {
 
     #[test]
     fn units_are_powers_of_1024_in_either_case() {
-        for text in ["2048", "2K", "2k", "2KB", "2KiB", " 2 kib "] {
+        for text in ["2048", "2K", "2k", "2KB", "2KiB", " 2 kib ", "2Ki", "2.0K", "2.0001K"] {
             assert_eq!(read_size(text), Some(2048), "{text:?}");
         }
-        for text in ["", "K", "-1", "1.5M", "1T", "1KK", "20000000000G"] {
+        assert_eq!(["1.5G", "512Mi"].map(read_size), [Some(3 << 29), Some(512 << 20)]);
+        for text in ["", "K", "-1", "1.5", "2i", ".K", "1.5.1M", "1.-5M", "1T", "1KK", "20000000000G"] {
             assert_eq!(read_size(text), None, "{text:?}");
         }
     }

@@ -72,12 +72,7 @@ fn secrets(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<
 
 /// Rejects ports that other machines can reach while no cluster secret is set, unless `insecure` is set.
 fn open_ports(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) {
-    let ports = [("listen", settings.listen), ("peer_listen", settings.peer_listen)];
-    let optional =
-        [("memcached_listen", settings.memcached_listen), ("sentinel_listen", settings.sentinel_listen)];
-    for (key, address) in
-        ports.into_iter().chain(optional.into_iter().filter_map(|(key, it)| Some((key, it?))))
-    {
+    for (key, address) in settings.addresses().into_iter().filter(|(key, _)| *key != "http_listen") {
         if settings.cluster_secret_file.is_some() || address.ip().is_loopback() {
             continue;
         }
@@ -209,6 +204,13 @@ fn certificates(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut
             );
         }
         _ => {}
+    }
+    if settings.plain_listen.is_some() && settings.tls_auth_clients == ClientCertificates::Yes {
+        warnings.push(
+            "plain_listen admits clients without a certificate: give the default user a password, and remove \
+             plain_listen once all clients use TLS"
+                .to_owned(),
+        );
     }
     if settings.tls_ca.is_some() && settings.tls_auth_clients == ClientCertificates::No {
         warnings.push(

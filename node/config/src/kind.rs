@@ -9,7 +9,6 @@ use caskade_base::disk::Mark;
 use caskade_engine::SyncPolicy;
 use caskade_engine::options::{Index, MergeWindow};
 use caskade_kv::EventClasses;
-use libp2p::Multiaddr;
 use toml::Value;
 
 /// Format of log lines.
@@ -342,7 +341,7 @@ impl Kind<SyncPolicy> for Durability {
             SyncPolicy::Interval(ms) => (1..=60_000).contains(ms),
             SyncPolicy::Always | SyncPolicy::Never => true,
         };
-        word(text).parse().ok().filter(allowed)
+        translated(text, &[("everysec", "interval:1000"), ("no", "never")]).parse().ok().filter(allowed)
     }
 
     fn show(&self, value: &SyncPolicy) -> Option<Value> {
@@ -576,6 +575,10 @@ impl Kind<EventClasses> for Events {
     }
 }
 
+/// The log levels of redis.conf, and their counterparts.
+const REDIS_LEVELS: [(&str, &str); 4] =
+    [("nothing", "off"), ("warning", "warn"), ("notice", "info"), ("verbose", "debug")];
+
 /// A level, or a filter of `tracing`.
 pub(super) struct Filter;
 
@@ -592,63 +595,14 @@ impl Describe for Filter {
 impl Kind<String> for Filter {
     fn read(&self, text: &str) -> Option<String> {
         // `tracing` takes a single unknown word as the name of a module, and would silence all other modules.
-        let known = ["error", "warn", "info", "debug", "trace", "off"].contains(&word(text).as_str());
+        let level = translated(text, &REDIS_LEVELS);
+        let known = ["error", "warn", "info", "debug", "trace", "off"].contains(&level.as_str());
         let filter = text.contains(['=', ':']) && tracing_subscriber::EnvFilter::try_new(text).is_ok();
-        (known || filter).then(|| text.trim().to_owned())
+        known.then_some(level).or_else(|| filter.then(|| text.trim().to_owned()))
     }
 
     fn show(&self, value: &String) -> Option<Value> {
         Some(Value::String(value.clone()))
-    }
-}
-
-/// Addresses of peers: HOST:PORT or a multiaddr.
-pub(super) struct Peers;
-
-impl Peers {
-    fn is_peer(text: &str) -> bool {
-        if text.starts_with('/') {
-            return text.parse::<Multiaddr>().is_ok();
-        }
-        let Some((host, port)) = text.rsplit_once(':') else {
-            return false;
-        };
-        let host_is_plain = host.starts_with('[') == host.contains(':');
-        let port_is_known = port.parse::<u16>().is_ok_and(|port| port != 0);
-        !host.is_empty() && host_is_plain && port_is_known
-    }
-}
-
-impl Describe for Peers {
-    fn value_name(&self) -> &'static str {
-        "HOST:PORT"
-    }
-
-    fn allowed(&self) -> String {
-        "HOST:PORT, a local PORT or a multiaddr such as /dns4/db1/tcp/7901, several separated by commas"
-            .into()
-    }
-
-    fn shape(&self) -> Shape {
-        Shape::List
-    }
-}
-
-impl Kind<Vec<String>> for Peers {
-    fn read(&self, text: &str) -> Option<Vec<String>> {
-        let peers = text.split(',').map(str::trim).filter(|peer| !peer.is_empty());
-        let whole =
-            |peer: &str| peer.parse::<u16>().map_or_else(|_| peer.to_owned(), |it| format!("127.0.0.1:{it}"));
-        peers.map(whole).map(|peer| Self::is_peer(&peer).then_some(peer)).collect()
-    }
-
-    fn show(&self, value: &Vec<String>) -> Option<Value> {
-        Some(Value::Array(value.iter().cloned().map(Value::String).collect()))
-    }
-
-    fn read_all(&self, texts: &[String]) -> Option<Vec<String>> {
-        let lists: Option<Vec<_>> = texts.iter().map(|text| self.read(text)).collect();
-        Some(lists?.concat())
     }
 }
 
@@ -687,4 +641,10 @@ impl Kind<Vec<u16>> for DatabaseNumbers {
 /// Returns a keyword in the spelling that the settings compare.
 pub(super) fn word(text: &str) -> String {
     text.trim().to_ascii_lowercase()
+}
+
+/// Returns a keyword like [`word`], or its counterpart if it is one of these words of redis.conf.
+fn translated(text: &str, of_redis: &[(&str, &str)]) -> String {
+    let word = word(text);
+    of_redis.iter().find(|(theirs, _)| *theirs == word).map_or(word, |(_, ours)| (*ours).to_owned())
 }

@@ -13,6 +13,7 @@ mod given;
 mod kind;
 mod listen;
 pub mod logging;
+mod peers;
 mod reached;
 mod render;
 mod saved;

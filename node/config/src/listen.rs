@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use toml::Value;
 
-use super::kind::{Describe, Kind};
+use super::kind::{Describe, Kind, Shape};
 
 /// Returns port `port` of the loopback address, the host of every default: only this machine can reach it.
 pub(super) fn loopback(port: u16) -> SocketAddr {
@@ -64,6 +64,60 @@ impl Kind<Option<SocketAddr>> for OptionalListen {
 
     fn show(&self, value: &Option<SocketAddr>) -> Option<Value> {
         Listen.show(value.as_ref()?)
+    }
+}
+
+/// Any number of addresses to listen on.
+pub(super) struct Listens;
+
+impl Describe for Listens {
+    fn value_name(&self) -> &'static str {
+        Listen.value_name()
+    }
+
+    fn allowed(&self) -> String {
+        "IP:PORT, localhost:PORT or PORT alone for 127.0.0.1, several separated by commas".into()
+    }
+
+    fn shape(&self) -> Shape {
+        Shape::List
+    }
+}
+
+impl Kind<Vec<SocketAddr>> for Listens {
+    fn read(&self, text: &str) -> Option<Vec<SocketAddr>> {
+        text.split(',').filter(|text| !text.trim().is_empty()).map(|text| Listen.read(text)).collect()
+    }
+
+    fn show(&self, value: &Vec<SocketAddr>) -> Option<Value> {
+        Some(Value::Array(value.iter().filter_map(|address| Listen.show(address)).collect()))
+    }
+
+    fn read_all(&self, texts: &[String]) -> Option<Vec<SocketAddr>> {
+        self.read(&texts.join(","))
+    }
+}
+
+/// The permissions of a socket's file.
+pub(super) struct Permissions;
+
+impl Describe for Permissions {
+    fn value_name(&self) -> &'static str {
+        "OCTAL"
+    }
+
+    fn allowed(&self) -> String {
+        "three octal digits as for chmod, such as 600, 660 or 777".into()
+    }
+}
+
+impl Kind<u32> for Permissions {
+    fn read(&self, text: &str) -> Option<u32> {
+        u32::from_str_radix(text.trim(), 8).ok().filter(|mode| *mode <= 0o777)
+    }
+
+    fn show(&self, value: &u32) -> Option<Value> {
+        Some(Value::String(format!("{value:03o}")))
     }
 }
 

@@ -14,9 +14,10 @@ use super::given::Given;
 use super::kind::{
     ByItself, Certificates, ClientCertificates, DatabaseNumbers, Describe, Durability, Elsewhere, Events,
     Filter, Folder, Format, FreeSpace, Hidden, Int, IntOrAuto, Keys, Kind, LogFormat, Name, OptionalFile,
-    PairTakeover, Password, Peers, Redirect, Shape, Size, Switch, Window,
+    PairTakeover, Password, Redirect, Shape, Size, Switch, Window,
 };
-use super::listen::{Listen, OptionalListen, loopback};
+use super::listen::{Listen, Listens, OptionalListen, Permissions, loopback};
+use super::peers::Peers;
 use super::reached::{Reachable, ReachedAt};
 use super::source::Source;
 
@@ -206,6 +207,17 @@ settings! {
     data_dir: PathBuf, Folder, "caskade-data".into();
     /// Address for Redis clients, caskctl and casktop. Port 0: the system chooses one.
     listen: SocketAddr, Listen, loopback(7900);
+    /// Further addresses for Redis clients, with the same logins and TLS as listen. They open when the node
+    /// is ready.
+    listen_also: Vec<SocketAddr>, Listens, Vec::new();
+    /// Further address for Redis clients, without TLS although tls_cert is set, so that clients can move to
+    /// TLS one by one. It opens when the node is ready.
+    plain_listen: Option<SocketAddr>, OptionalListen, None;
+    /// Path of a Unix socket for Redis clients, with the same logins as listen, and without TLS. It opens
+    /// when the node is ready.
+    unix_socket: Option<PathBuf>, OptionalFile, None;
+    /// Permissions of unix_socket. A client needs the right to write to it.
+    unix_socket_mode: u32, Permissions, 0o660;
     /// Address for other nodes. Port 0: the system chooses one.
     peer_listen: SocketAddr, Listen, loopback(7901);
     /// Address for memcached clients. Port 0: the system chooses one. Not set: the node does not serve
@@ -254,7 +266,7 @@ settings! {
     weight: u32, Int(0..=10_000, "a share"), 100;
     /// always: acknowledge after fdatasync. interval:MS, never: acknowledge earlier. A power failure of all
     /// copies at once then loses the last acknowledged writes. So does a power failure of the last complete
-    /// copy, except for writes that a node which stayed up had received.
+    /// copy, except for writes that a node which stayed up had received. everysec means interval:1000.
     sync: SyncPolicy, Durability, SyncPolicy::Always;
     /// Copies of each key, including the copy on this node. Used when a cluster is founded; later the value
     /// stored in the cluster applies.
@@ -275,8 +287,8 @@ settings! {
     /// not required. Not set: true, but false with insecure.
     protected_mode: bool, Switch, true;
     /// File with the certificate of this node and those up to its CA (PEM). With tls_cert and tls_key the
-    /// ports for clients accept only TLS. The node checks the file every 2 seconds and uses new certificates
-    /// for the connections after that.
+    /// ports for clients accept only TLS, except plain_listen. The node checks the file every 2 seconds and
+    /// uses new certificates for the connections after that.
     tls_cert: Option<PathBuf>, OptionalFile, None;
     /// File with the private key of tls_cert (PEM).
     tls_key: Option<PathBuf>, OptionalFile, None;
@@ -457,7 +469,8 @@ settings! {
     log_file: Option<PathBuf>, OptionalFile, None, AtReload;
     /// Format of log lines. human: plain text. json: one JSON object a line.
     log_format: LogFormat, Format, LogFormat::Human;
-    /// Lowest level of the log lines to write, or a filter of levels by module.
+    /// Lowest level of the log lines to write, or a filter of levels by module. The levels of Redis, such as
+    /// notice and warning, work too.
     log_level: String, Filter, "info".into(), Live;
 }
 
@@ -474,6 +487,20 @@ impl Settings {
     pub fn source(&self, key: &str) -> Option<&Source> {
         let row = SETTINGS.iter().position(|setting| setting.key == key)?;
         self.sources.get(row)
+    }
+
+    /// Returns the addresses on which the node listens, each with the key of its setting.
+    pub fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
+        let single = [
+            ("listen", Some(self.listen)),
+            ("memcached_listen", self.memcached_listen),
+            ("sentinel_listen", self.sentinel_listen),
+            ("plain_listen", self.plain_listen),
+            ("http_listen", Some(self.http_listen)),
+            ("peer_listen", Some(self.peer_listen)),
+        ];
+        let further = self.listen_also.iter().map(|address| ("listen_also", *address));
+        single.into_iter().filter_map(|(key, address)| Some((key, address?))).chain(further).collect()
     }
 
     /// Returns whether a file, variable or flag gave a value for `key`.

@@ -362,3 +362,28 @@ fn change_gets_the_warnings_and_problems_of_a_start() {
     after.max_file_size = 1 << 20;
     assert!(check_change(&before, &after).unwrap_err().contains("must not exceed max_file_size"));
 }
+
+#[test]
+fn values_of_redis_conf_and_of_kubernetes_are_accepted() {
+    for (key, text, shown) in [
+        ("memory_limit", "2Gi", "2G"),
+        ("client_buffer_bytes", "512Mi", "512M"),
+        ("history_bytes", "1.5G", "1536M"),
+        ("log_level", "notice", "info"),
+        ("log_level", "warning", "warn"),
+        ("sync", "everysec", "interval:1000"),
+        ("unix_socket_mode", "0700", "700"),
+    ] {
+        let flag = format!("--{}", key.replace('_', "-"));
+        let settings = load_with(&[&flag, text], &[]).unwrap().settings;
+        assert!(crate::pairs(&settings).contains(&(key.to_owned(), shown.to_owned())), "{key} = {text}");
+    }
+}
+
+#[test]
+fn further_addresses_beyond_this_machine_need_a_secret() {
+    for (flag, text) in [("--listen-also", "7910,10.0.0.1:7900"), ("--plain-listen", "10.0.0.1:7900")] {
+        let problems = format!("{:?}", load_with(&[flag, text], &[]).err());
+        assert!(problems.contains("10.0.0.1:7900 can be reached"), "{problems}");
+    }
+}

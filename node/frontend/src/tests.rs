@@ -56,7 +56,7 @@ impl Served {
         tokio::spawn(resp::serve_after_start(
             node.clone(),
             context.clone(),
-            (listener, None),
+            (listener, Vec::new()),
             Vec::new(),
             stopping.clone(),
         ));

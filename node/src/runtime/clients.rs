@@ -17,6 +17,7 @@ use caskade_config::{Redirect, Settings, logging};
 use caskade_data::Plane;
 use caskade_engine::slots::{PARTITIONS, SLOTS, partition_of};
 use caskade_frontend::clients::departure::Probe;
+use caskade_frontend::connection::port::Port;
 use caskade_frontend::connection::threads::ClientThreads;
 use caskade_frontend::context::FrontEndContext;
 use caskade_frontend::node::masters::Roster;
@@ -47,11 +48,11 @@ impl Node {
     }
 
     /// Serves Redis clients on `listener` with the rules of `security` until `stopping` is true; then answers
-    /// their pending requests. Takes over the connections that have waited for the start. The second listener
-    /// is only a sentinel.
+    /// their pending requests. Takes over the connections that have waited for the start. Serves the further
+    /// ports, too.
     pub(crate) async fn serve_after_start(
         self: Arc<Self>,
-        listeners: (TcpListener, Option<TcpListener>),
+        listeners: (TcpListener, Vec<Port>),
         held: Vec<Held>,
         context: (Security, Arc<ClientThreads>),
         stopping: watch::Receiver<bool>,

@@ -57,8 +57,8 @@ fn counts_fewer(exchange: &Exchange<'_>) -> bool {
 
 /// Caskade's error is that of Redis, and then the setting that cluster clients need.
 fn adds_the_setting(exchange: &Exchange<'_>) -> bool {
-    let (Some(theirs), Some(ours)) = (exchange.theirs.error(), exchange.ours.error()) else { return false };
-    ours.strip_prefix(theirs) == Some(b"; for cluster clients, set `redirect = cluster` on all nodes")
+    let rest = exchange.theirs.error().and_then(|theirs| exchange.ours.error()?.strip_prefix(theirs));
+    rest == Some(b"; for cluster clients, set `redirect = cluster` on all nodes")
 }
 
 /// The errors are equal up to a byte that is not text.

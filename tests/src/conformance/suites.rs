@@ -4,7 +4,7 @@
 pub(super) const SUITES: &str = "
 ## Test suites of other projects
 
-These suites were run against one node of three, with the default of `redirect`. They skip the tests that need a
+These suites were run against one node of three, with `redirect = standalone`. They skip the tests that need a
 newer Redis than 7.4, the version that a node reports.
 
 | suite | part | passed | failed |
@@ -19,8 +19,8 @@ Each failure has one of these reasons:
 |---|---|---|---|
 | REPLICAOF is rejected. | A node follows no Redis. These counts include the tests of SAVE and BGSAVE, \
   which have not been run against a node that serves them. | 2 | 8 |
-| CONFIG SET rejects `requirepass`. | Nodes share their users; change the password with ACL SETUSER. | 1 | \
-  4 |
+| None is known. | These tests send CONFIG SET `requirepass`, and have not been run against a node that \
+  serves it. | 1 | 4 |
 | CONFIG SET rejects `maxmemory`, and OBJECT IDLETIME fails. | [Limits](caches.md) work differently. | \
   2 | 0 |
 | MEMORY STATS lacks the percentages and the peak. | They describe a data set in memory. | 2 | 0 |

@@ -2,6 +2,9 @@
 //!
 //! Uses `caskctl`, the Rust Redis client and, if it is installed, `redis-cli`.
 
+mod listeners;
+mod tls_files;
+
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

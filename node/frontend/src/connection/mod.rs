@@ -16,6 +16,7 @@ pub(crate) mod connection_memory;
 pub(crate) mod depth;
 pub(crate) mod order;
 pub(crate) mod pipeline;
+pub mod port;
 pub(crate) mod protocol;
 pub(crate) mod read_ahead;
 pub(crate) mod server;

@@ -12,18 +12,19 @@ use caskade_base::supervise::contained;
 use futures::FutureExt as _;
 use futures::future::Either;
 use rustix::io::Errno;
-use socket2::{SockRef, TcpKeepalive};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::client_stream::ClientStream;
+use super::port::Port;
 use super::protocol::{Accepted, ClientProtocol, Place};
 use super::{Connection, stopped};
 use crate::context::FrontEndContext;
 use crate::security::tls::Tls;
-use crate::security::{EarlyInput, Held, Rejection, Stream};
+use crate::security::{EarlyInput, Held, Rejection, Security, Stream};
 
 /// Time that connections get, after the node has begun to stop, to answer the commands that they have read.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,8 +40,6 @@ const SHORT_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 const SHORT_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// Maximum reads of a rejected client's input, which is dropped.
 const UNREAD_READS_MAX: usize = 64;
-/// Time without traffic after which the system probes whether the client's machine is up (as in Redis).
-const KEEPALIVE: Duration = Duration::from_secs(300);
 
 /// Serves the clients of one protocol on `listener` until `stopping` is `true` or its sender is dropped. Then
 /// waits at most [`STOP_TIMEOUT`] for the connections to end.
@@ -50,23 +49,26 @@ pub(crate) async fn run<P: ClientProtocol>(
     held: Vec<Held>,
     stopping: watch::Receiver<bool>,
 ) {
-    accept::<P>(Arc::clone(&state), (listener, Place::Client), held, stopping).await;
+    accept::<P>(Arc::clone(&state), Port::Clients(listener), held, stopping).await;
     P::stop(&state);
 }
 
-/// Serves one port, whose clients get this place within the limit on clients.
+/// Serves one port in the same way.
 pub(crate) async fn accept<P: ClientProtocol>(
     state: Arc<P::State>,
-    (listener, place): (TcpListener, Place),
+    port: Port,
     held: Vec<Held>,
     stopping: watch::Receiver<bool>,
 ) {
     let mut stop = stopping.clone();
+    let mut security = P::context(&state).security.clone();
+    // Protected mode then counts on no certificate either.
+    security.tls.take_if(|_| !port.allows_tls());
     let mut entrance = Acceptor::<P> {
         operators: Arc::default(),
         state,
-        listener,
-        place,
+        port,
+        security,
         stopping,
         connections: JoinSet::new(),
         refusals: Arc::new(Semaphore::new(REFUSALS_MAX)),
@@ -86,7 +88,7 @@ pub(crate) async fn accept<P: ClientProtocol>(
                     tracing::error!(front_end = P::NAME, %error, "a client connection ended abnormally");
                 }
             }
-            accepted = entrance.listener.accept() => match accepted {
+            accepted = entrance.port.accept() => match accepted {
                 Ok((stream, peer)) if entrance.has_spare() => {
                     entrance.open(Stream::Plain(stream), peer, EarlyInput::default());
                 }
@@ -99,8 +101,8 @@ pub(crate) async fn accept<P: ClientProtocol>(
             },
         }
     }
-    let Acceptor { listener, mut connections, .. } = entrance;
-    drop(listener);
+    let Acceptor { port, mut connections, .. } = entrance;
+    drop(port);
     let all_ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(STOP_TIMEOUT, all_ended).await.is_err() {
         tracing::warn!(
@@ -113,8 +115,9 @@ pub(crate) async fn accept<P: ClientProtocol>(
 /// A listening port, and its connections.
 struct Acceptor<P: ClientProtocol> {
     state: Arc<P::State>,
-    listener: TcpListener,
-    place: Place,
+    port: Port,
+    /// The users of the node, and the TLS of this port.
+    security: Security,
     stopping: watch::Receiver<bool>,
     connections: JoinSet<()>,
     /// Permits for rejecting clients with time to read the reason.
@@ -146,9 +149,9 @@ impl<P: ClientProtocol> Acceptor<P> {
             );
         }
         let place = if open < most.min(fitting) {
-            self.place
+            self.port.place()
         } else if P::OPERATORS
-            && self.place == Place::Client
+            && self.port.place() == Place::Client
             && open.saturating_sub(most).max(operators) < OPERATOR_CONNECTIONS
         {
             Place::Operator
@@ -158,10 +161,7 @@ impl<P: ClientProtocol> Acceptor<P> {
             }
             return;
         };
-        // Without TCP_NODELAY a small reply would wait for more data.
-        let prepared = stream.tcp().set_nodelay(true).and_then(|()| {
-            let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3);
-            SockRef::from(stream.tcp()).set_tcp_keepalive(&keepalive)?;
+        let prepared = self.port.prepare(stream.tcp()).and_then(|()| {
             // Leaves this runtime for that of the client thread.
             match stream {
                 Stream::Plain(stream) => stream.into_std().map(Either::Left),
@@ -178,10 +178,11 @@ impl<P: ClientProtocol> Acceptor<P> {
         let guard = stats.connection_opened(place != Place::Operator);
         let operator = (place == Place::Operator).then(|| Arc::clone(&self.operators));
         let (state, stopping) = (Arc::clone(&self.state), self.stopping.clone());
+        let security = self.security.clone();
         // A panic in this task ends only this connection: no client may end the node with one bad request.
         let serve = contained(async move {
             let _open = (operator, guard, token);
-            let served = enter::<P>(state, stream, input, (peer, place), stopping).await;
+            let served = enter::<P>(state, security, stream, input, (peer, place), stopping).await;
             match served {
                 Ok(()) => tracing::trace!(front_end = P::NAME, %peer, "client connection closed"),
                 Err(error) => tracing::debug!(front_end = P::NAME, %peer, %error, "client connection lost"),
@@ -193,18 +194,19 @@ impl<P: ClientProtocol> Acceptor<P> {
     /// Rejects a client beyond the limit on connections. Beyond [`REFUSALS_MAX`] rejections at one time, it
     /// does not wait for the client to read the reason.
     fn reject_beyond_limit(&mut self, stream: TcpStream) {
-        let FrontEndContext { stats, security, .. } = P::context(&self.state);
-        stats.connection_refused();
+        P::context(&self.state).stats.connection_refused();
         match Arc::clone(&self.refusals).try_acquire_owned() {
             Ok(permit) => {
-                let tls = security.tls.clone();
+                let tls = self.security.tls.clone();
                 self.connections.spawn(contained(async move {
                     let _permit = permit;
                     refuse_beyond_limit::<P>(stream, tls, REFUSAL_TIMEOUT).await;
                 }));
             }
             // The error is sent if the socket's buffer has room for it; nothing waits.
-            Err(_) if security.tls.is_none() => drop(SockRef::from(&stream).send(P::TOO_MANY.as_bytes())),
+            Err(_) if self.security.tls.is_none() => {
+                drop(SockRef::from(&stream).send(P::TOO_MANY.as_bytes()))
+            }
             Err(_) => {}
         }
     }
@@ -232,7 +234,7 @@ impl<P: ClientProtocol> Acceptor<P> {
         self.log_shortage(error);
         if let Some(spare) = self.spare.take() {
             drop(spare);
-            match self.listener.accept().now_or_never() {
+            match self.port.accept().now_or_never() {
                 Some(Ok((stream, _))) => self.reject(stream).await,
                 // No client waits: without a descriptor the system fails before it looks for a connection.
                 // The number must not stay free, because any other part of the process may take it.
@@ -248,9 +250,8 @@ impl<P: ClientProtocol> Acceptor<P> {
 
     /// Counts and rejects a client for which no file descriptor is left.
     async fn reject(&self, stream: TcpStream) {
-        let FrontEndContext { stats, security, .. } = P::context(&self.state);
-        stats.connection_refused();
-        refuse_beyond_limit::<P>(stream, security.tls.clone(), SHORT_REFUSAL_TIMEOUT).await;
+        P::context(&self.state).stats.connection_refused();
+        refuse_beyond_limit::<P>(stream, self.security.tls.clone(), SHORT_REFUSAL_TIMEOUT).await;
     }
 
     /// Logs that no file descriptor is left, at most once in [`SHORT_LOGGED_EVERY`].
@@ -301,12 +302,13 @@ async fn refuse_beyond_limit<P: ClientProtocol>(stream: TcpStream, tls: Option<A
 /// Runs one accepted connection from its first byte on, or from the end of its TLS handshake.
 async fn enter<P: ClientProtocol>(
     state: Arc<P::State>,
+    security: Security,
     stream: Either<std::net::TcpStream, Stream>,
     input: EarlyInput,
     (peer, place): (SocketAddr, Place),
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let FrontEndContext { stats, security, .. } = P::context(&state);
+    let stats = &P::context(&state).stats;
     let entered = match stream {
         Either::Left(stream) => security.enter(TcpStream::from_std(stream)?, peer).await,
         Either::Right(stream) => security.admit(stream, peer),

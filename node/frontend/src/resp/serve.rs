@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use futures::future::{OptionFuture, join};
+use futures::future::{join, join_all};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -13,6 +13,7 @@ use super::commands;
 use super::protocol::Resp;
 use super::state::ServerState;
 use crate::clients::departure::Probe;
+use crate::connection::port::Port;
 use crate::connection::protocol::{Accepted, ClientProtocol, Place};
 use crate::connection::{Connection, server, stopped};
 use crate::context::FrontEndContext;
@@ -22,21 +23,23 @@ use crate::security::Held;
 
 /// Serves Redis clients of `node` on `listener`, with the limits and the security of `context`, until
 /// `stopping` is `true` or its sender is dropped; then waits for the connections to end. Takes over the
-/// connections that have waited for the start. The second port is only a sentinel.
+/// connections that have waited for the start. Serves the `further` ports, too.
 pub async fn serve_after_start(
     node: Arc<dyn Node>,
     context: FrontEndContext,
-    (listener, sentinel): (TcpListener, Option<TcpListener>),
+    (listener, further): (TcpListener, Vec<Port>),
     held: Vec<Held>,
     stopping: watch::Receiver<bool>,
 ) {
     let state = Arc::new(Resp::state(node, context));
-    let sentinel = OptionFuture::from(sentinel.map(|listener| {
-        listener.local_addr().iter().for_each(|address| _ = state.sentinel_port.set(address.port()));
-        server::accept::<Resp>(Arc::clone(&state), (listener, Place::Sentinel), Vec::new(), stopping.clone())
+    let further = join_all(further.into_iter().map(|port| {
+        if let Port::Sentinel(listener) = &port {
+            listener.local_addr().iter().for_each(|address| _ = state.sentinel_port.set(address.port()));
+        }
+        server::accept::<Resp>(Arc::clone(&state), port, Vec::new(), stopping.clone())
     }));
     let clients = server::run::<Resp>(Arc::clone(&state), listener, held, stopping.clone());
-    with_duties(&state, stopping, join(clients, sentinel).map(drop)).await;
+    with_duties(&state, stopping, join(clients, further).map(drop)).await;
 }
 
 /// Serves each of `streams` as a client, until their sender is dropped.

@@ -25,7 +25,7 @@ async fn serve_on(node: Arc<TestNode>, limits: ClientLimits) -> (TcpStream, Sock
     tokio::spawn(super::serve_after_start(
         node,
         testing::context(limits),
-        (listener, None),
+        (listener, Vec::new()),
         Vec::new(),
         stopping,
     ));

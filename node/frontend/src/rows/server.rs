@@ -72,7 +72,8 @@ rows! {
         .docs("", "Keeps the values of CONFIG SET, for all nodes."),
     config::set => spec("config|set", -4, GROUP, OF_ADMIN).tips(&[ALL_NODES, ALL_SUCCEEDED]).of(Node)
         .docs("<directive> <value>",
-              "Changes settings of this node until it stops; CONFIG REWRITE keeps them."),
+              "Changes settings of this node until it stops; CONFIG REWRITE keeps them. `requirepass` \
+               changes the default user, as ACL SETUSER does."),
     all_keys::dbsize => spec("dbsize", 1, GROUP, READONLY | FAST | ALL_KEYS).acl(acl::KEYSPACE)
         .tips(&[ALL_SHARDS, AGG_SUM]).of(Cluster)
         .docs("", "Counts the keys of the database."),

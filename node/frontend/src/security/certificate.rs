@@ -1,20 +1,34 @@
-//! The end of a certificate's validity. Everything else of a certificate is the concern of rustls.
+//! The end of a certificate's validity, and its public key. Everything else of a certificate is the concern
+//! of rustls, which reads none of version 1.
 
 use yasna::{ASN1Result, BERReader, Tag, tags};
 
+/// Places of two fields after the version. RFC 5280, section 4.1, has the order of the fields.
+const VALIDITY: usize = 3;
+const PUBLIC_KEY: usize = 5;
+
 /// Returns the second since 1970 at which a certificate in DER form ends; `None` if it cannot be read.
-/// RFC 5280, section 4.1, has the order of the fields.
 pub(crate) fn end_s(certificate: &[u8]) -> Option<u64> {
-    let signed = fields_of(certificate)?.into_iter().next()?;
-    let fields = fields_of(&signed)?;
-    // Version 1 omits the field with the version. The serial number, the algorithm and the issuer follow.
-    let first = parse(fields.first()?, |field| field.read_tagged_der())?;
-    let validity = fields.get(3 + usize::from(first.tag() == Tag::context(0)))?;
-    let end_s = parse(fields_of(validity)?.get(1)?, |end| match end.lookahead_tag()? {
+    let validity = field(certificate, VALIDITY)?;
+    let end_s = parse(fields_of(&validity)?.get(1)?, |end| match end.lookahead_tag()? {
         tags::TAG_UTCTIME => Ok(end.read_utctime()?.datetime().unix_timestamp()),
         _ => Ok(end.read_generalized_time()?.datetime().unix_timestamp()),
     });
     u64::try_from(end_s?).ok()
+}
+
+/// Returns the encoded public key of a certificate, with its algorithm; `None` if it cannot be read.
+pub(super) fn public_key(certificate: &[u8]) -> Option<Vec<u8>> {
+    field(certificate, PUBLIC_KEY)
+}
+
+/// Returns an encoded field of the signed part.
+fn field(certificate: &[u8], place: usize) -> Option<Vec<u8>> {
+    let signed = fields_of(certificate)?.into_iter().next()?;
+    let fields = fields_of(&signed)?;
+    // Version 1 omits the field with the version.
+    let first = parse(fields.first()?, |field| field.read_tagged_der())?;
+    fields.into_iter().nth(place + usize::from(first.tag() == Tag::context(0)))
 }
 
 /// Returns the encoded fields of a sequence.

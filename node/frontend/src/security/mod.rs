@@ -3,6 +3,7 @@
 
 pub(crate) mod certificate;
 pub mod tls;
+mod verifier;
 
 use std::io;
 use std::net::SocketAddr;

@@ -3,13 +3,14 @@
 //! Reads the certificate, its key and the CA for client certificates from PEM files, and checks the files
 //! every `CHECK_EVERY`. New contents apply to the connections after that. If the new files cannot be used,
 //! the node logs the error and continues with the old ones. Handshakes are bounded in time and number; a
-//! failed one is counted and closes its connection.
+//! failed one is counted, is logged at a limited rate, and closes its connection.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use caskade_config::ClientCertificates;
@@ -19,6 +20,7 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ServerConfig, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
@@ -26,6 +28,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::certificate;
+use super::verifier::Verifier;
 
 /// Interval at which the files are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -35,6 +38,25 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 const HANDSHAKES_MAX: usize = 1024;
 /// Longest accepted file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Interval at which failed handshakes are logged.
+const FAILURE_LOGGED_EVERY: Duration = Duration::from_secs(10);
+
+const OTHER_KEY: &str = "keys must be of P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits, and P-521 \
+    is not supported; make one with `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out \
+    new.key`, and have a certificate issued for it";
+/// A part of the error of a handshake, and its remedy. rustls has no type for most of these causes.
+const REMEDIES: [(&str, &str); 6] = [
+    ("InvalidContentType", "the client does not use TLS; enable it there, or set plain_listen"),
+    ("no certificates", "give the client a certificate of tls_ca, or set tls_auth_clients = \"optional\""),
+    (
+        "UnsupportedCertVersion",
+        "the client's certificate is of version 1; sign it again with `openssl x509 -req -extfile <(echo \
+         extendedKeyUsage=clientAuth)`",
+    ),
+    ("CaUsedAsEndEntity", "the client sends the certificate of an authority; add that one to tls_ca"),
+    ("UnsupportedSignatureAlgorithm", OTHER_KEY),
+    ("UnknownIssuer", "give the client a certificate of tls_ca, or add its authority to that file"),
+];
 
 /// Paths of the TLS files, and the policy for client certificates.
 #[derive(Clone, Debug)]
@@ -83,6 +105,8 @@ pub struct Tls {
     /// Digest of the files' contents, or of the read error, at the last check.
     seen: Mutex<[u8; 32]>,
     handshakes: Semaphore,
+    /// Time of the last log line about a failed handshake.
+    failure_logged: Mutex<Option<Instant>>,
 }
 
 /// The configurations of the handshakes, from one reading of the files.
@@ -107,6 +131,7 @@ impl Tls {
             configs: ArcSwap::from_pointee(configs),
             seen: Mutex::new(contents.digest()),
             handshakes: Semaphore::new(HANDSHAKES_MAX),
+            failure_logged: Mutex::default(),
         }))
     }
 
@@ -148,11 +173,29 @@ impl Tls {
         let Ok(_permit) = self.handshakes.try_acquire() else {
             return Err(io::Error::other("too many TLS handshakes at one time"));
         };
+        let peer = stream.peer_addr()?;
         let handshake = TlsAcceptor::from(config).accept(stream);
         match tokio::time::timeout(HANDSHAKE_MAX, handshake).await {
-            Ok(accepted) => accepted,
+            Ok(accepted) => accepted.inspect_err(|error| self.log_failure(peer, error)),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long")),
         }
+    }
+
+    /// Logs a failed handshake with its remedy, at most once in `FAILURE_LOGGED_EVERY`.
+    fn log_failure(&self, peer: SocketAddr, error: &io::Error) {
+        // Only these are errors of TLS. The probes of load balancers close their connections without a byte.
+        if error.kind() != io::ErrorKind::InvalidData {
+            return;
+        }
+        let mut logged = self.failure_logged.lock();
+        if logged.is_some_and(|logged| logged.elapsed() < FAILURE_LOGGED_EVERY) {
+            return;
+        }
+        *logged = Some(Instant::now());
+        let text = error.to_string();
+        let remedy = REMEDIES.iter().find(|(cause, _)| text.contains(cause));
+        let remedy = remedy.map_or("compare the TLS settings of the client and the node", |(_, it)| it);
+        tracing::warn!(%peer, %error, "a TLS handshake failed, and the connection is closed; {remedy}");
     }
 
     /// Checks the files every `CHECK_EVERY` and applies new contents, until `stopping` is `true`.
@@ -262,39 +305,62 @@ impl Contents {
 
     fn config(&self, files: &TlsFiles, clients: ClientCertificates) -> Result<ServerConfig, TlsError> {
         let unusable = |cause: String| TlsError::Unusable { cert: files.cert.clone(), cause };
-        let chain = certificates(&self.cert, &files.cert)?;
-        let key = PrivateKeyDer::from_pem_slice(&self.key)
-            .map_err(|error| TlsError::Read { path: files.key.clone(), cause: error.to_string() })?;
         let provider = crypto();
+        let own = self.certified_key(files, &provider)?;
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| unusable(error.to_string()))?;
         let builder = match clients {
             ClientCertificates::No => builder.with_no_client_auth(),
             asked => {
-                let verifier =
-                    WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots(files)?), provider);
+                let (roots, authorities) = self.roots(files)?;
+                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
                 let verifier = if asked == ClientCertificates::Optional {
                     verifier.allow_unauthenticated()
                 } else {
                     verifier
                 };
-                let verifier = verifier.build().map_err(|error| unusable(error.to_string()))?;
-                builder.with_client_cert_verifier(verifier)
+                let by_chain = verifier.build().map_err(|error| unusable(error.to_string()))?;
+                builder.with_client_cert_verifier(Arc::new(Verifier { by_chain, authorities }))
             }
         };
-        builder.with_single_cert(chain, key).map_err(|error| unusable(error.to_string()))
+        Ok(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own))))
     }
 
-    fn roots(&self, files: &TlsFiles) -> Result<RootCertStore, TlsError> {
+    /// Returns the node's certificates with their key. Compares the two itself, because the check of rustls
+    /// rejects a certificate of version 1.
+    fn certified_key(&self, files: &TlsFiles, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
+        let unreadable = |cause: String| TlsError::Read { path: files.key.clone(), cause };
+        let unusable = |cause: String| TlsError::Unusable { cert: files.cert.clone(), cause };
+        let chain = certificates(&self.cert, &files.cert)?;
+        let text = String::from_utf8_lossy(&self.key);
+        if ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"].iter().any(|mark| text.contains(mark)) {
+            return Err(unreadable(format!(
+                "the key has a passphrase; store it without one, by `openssl pkey -in {} -out new.key`",
+                caskade_api::advice::quoted(&files.key.to_string_lossy())
+            )));
+        }
+        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| unreadable(error.to_string()))?;
+        let key = provider.key_provider.load_private_key(key).map_err(|_| unusable(OTHER_KEY.to_owned()))?;
+        let certified = chain.first().and_then(|own| certificate::public_key(own));
+        if key.public_key().is_some_and(|public| certified.as_deref() != Some(&public[..])) {
+            let cause = "it is issued for another key; set tls_key to its own, and put it first in its file";
+            return Err(unusable(cause.to_owned()));
+        }
+        Ok(CertifiedKey::new(chain, key))
+    }
+
+    /// Returns the authorities of clients, as rustls needs them and as certificates.
+    fn roots(&self, files: &TlsFiles) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), TlsError> {
         let (Some(text), Some(path)) = (&self.ca, &files.ca) else { return Err(TlsError::NoCa) };
         let mut roots = RootCertStore::empty();
-        for certificate in certificates(text, path)? {
+        let authorities = certificates(text, path)?;
+        for certificate in &authorities {
             roots
-                .add(certificate)
+                .add(certificate.clone())
                 .map_err(|error| TlsError::Read { path: path.clone(), cause: error.to_string() })?;
         }
-        Ok(roots)
+        Ok((roots, authorities))
     }
 }
 

@@ -8,6 +8,7 @@ use caskade_cluster::net;
 use caskade_config::Settings;
 
 use super::obstacle::{Fix, Obstacle};
+use crate::runtime::listener::bind_unix;
 
 /// Distance between the ports of two nodes on one machine, as in the playground: 7900, 7910, 7920.
 const PORT_STEP: u16 = 10;
@@ -21,16 +22,9 @@ pub(super) struct Port {
 }
 
 impl Port {
-    /// Returns the ports of a node, in the order in which its start opens them.
+    /// Returns the ports of a node.
     pub(super) fn all(settings: &Settings) -> Vec<Self> {
-        let addresses = [
-            ("listen", Some(settings.listen)),
-            ("memcached_listen", settings.memcached_listen),
-            ("sentinel_listen", settings.sentinel_listen),
-            ("http_listen", Some(settings.http_listen)),
-            ("peer_listen", Some(settings.peer_listen)),
-        ];
-        addresses.into_iter().filter_map(|(key, address)| Some(Self { key, address: address? })).collect()
+        settings.addresses().into_iter().map(|(key, address)| Self { key, address }).collect()
     }
 
     pub(super) fn is_for_peers(self) -> bool {
@@ -66,7 +60,18 @@ pub(super) fn examine(settings: &Settings) -> Vec<Obstacle> {
             }
         }
     }
+    obstacles.extend(examine_unix_socket(settings));
     obstacles
+}
+
+/// Returns an obstacle if the node cannot create its Unix socket.
+fn examine_unix_socket(settings: &Settings) -> Option<Obstacle> {
+    let path = settings.unix_socket.as_ref()?;
+    let error = bind_unix(path, settings).and_then(|_| std::fs::remove_file(path)).err()?;
+    let cause = format!("cannot listen on {} (unix_socket): {error}", path.display());
+    let remedy =
+        "give --unix-socket a short path that is not in use, in a folder to which this user may write";
+    Some(Obstacle::error("port", cause, remedy, Fix::ByHand))
 }
 
 /// Describes the error of a port. `twin` is another setting of this node with the same port number.
@@ -82,7 +87,8 @@ fn obstacle(settings: &Settings, port: Port, error: &io::Error, twin: Option<&st
         None => format!("stop the program that uses it, or choose another {flag}"),
     };
     let cause = format!("cannot listen on {address} ({key}): {error}");
-    let fix = if is_taken { Fix::Port(port) } else { Fix::ByHand };
+    // A proposed flag would replace the whole list.
+    let fix = if is_taken && key != "listen_also" { Fix::Port(port) } else { Fix::ByHand };
     let mut obstacle = Obstacle::error("port", cause, &remedy, fix);
     if is_taken && key == "http_listen" && !settings.is_explicit(key) {
         // Several nodes of one machine must start without this setting.

@@ -19,7 +19,7 @@ const NOT_DRAWN: [(&str, &str); 9] = [
         "the simulator replaces sockets, files, threads and the log",
         "data_dir listen peer_listen memcached_listen sentinel_listen http_listen advertise \
          advertise_clients name listen_backlog max_open_files map_files worker_threads log_file log_format \
-         log_level",
+         log_level listen_also plain_listen unix_socket unix_socket_mode",
     ),
     (
         "they admit peers, clients or commands, and change no write",

@@ -57,6 +57,7 @@ fn mistyped_passwords_are_in_no_log_event_or_collected_file() {
             // The reply is for the sender, who knows the password.
             drop(ask(&mut client, &mistake.replace("PORT", &cluster.node(0)?.port().to_string())).await);
         }
+        ask(&mut client, "ACL SETUSER default nopass").await?;
         fs::write(path("users"), "user a on hunter2\nuser b on (hunter2\nhunter2\n")?;
         cluster.node_mut(0)?.signal(Signal::HUP)?;
         let node = cluster.node(0)?;

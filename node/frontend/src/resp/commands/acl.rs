@@ -67,6 +67,17 @@ pub(super) fn setuser(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     change(context, set, |(), to| to.ok())
 }
 
+/// Makes this the only password of the default user, wherever ACL SETUSER would. Empty: no password.
+pub(super) async fn set_default_password(server: &ServerState, password: &[u8]) -> Result<(), Refusal> {
+    let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
+    let set = |access: &Access| access.set_user(b"default", [&b"resetpass"[..], &rule]);
+    if server.access().has_file() {
+        set(server.access()).map_err(error)
+    } else {
+        change_shared(server, set).await
+    }
+}
+
 /// `ACL DELUSER username [username ...]`
 pub(super) fn deluser(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let args = args.to_owned();

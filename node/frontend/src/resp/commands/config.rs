@@ -11,6 +11,7 @@ use caskade_commands::arguments::is;
 use caskade_config::{Setting, check_change};
 use caskade_engine::options::SyncPolicy;
 
+use super::acl::set_default_password;
 use super::context::{Context, Handled, Reply, later};
 use super::errors::syntax_error;
 use super::other_nodes::{self, EVENTS};
@@ -23,6 +24,9 @@ use crate::resp::state::ServerState;
 
 /// Parameters, each with a new value.
 pub(super) type NewValues = Vec<(Parameter, String)>;
+
+/// The parameter of CONFIG SET that changes the default user instead of a setting.
+pub(super) const PASSWORD: &str = "requirepass";
 
 /// Redis parameters with fixed values, which state the behaviour of Caskade.
 const FIXED: [(&str, &str); 4] =
@@ -92,13 +96,21 @@ pub(super) fn get(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     Ok(Reply::Written)
 }
 
-/// `CONFIG SET`: sets all pairs, or none if one is wrong. The values hold until the node stops.
+/// `CONFIG SET`: sets all pairs, or none if one is wrong. The values hold until the node stops, but a
+/// password is a change of the users.
 pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if !args.len().is_multiple_of(2) {
         return Err(syntax_error());
     }
     let pairs = (0..args.len()).step_by(2).map(|index| [args.get(index), args.get(index + 1)]);
-    let changing = Vec::from_iter(pairs.filter(|[name, value]| !is_fixed_at(context, name, value)).flatten());
+    let (passwords, pairs): (Vec<_>, Vec<_>) = pairs.partition(|[name, _]| is(name, PASSWORD));
+    let password = match passwords[..] {
+        [] => None,
+        [[_, password]] => Some(password.to_vec()),
+        _ => return Err(failed(PASSWORD, "duplicate parameter")),
+    };
+    let changing = pairs.into_iter().filter(|[name, value]| !is_fixed_at(context, name, value));
+    let changing = Vec::from_iter(changing.flatten());
     let changes = read_changes(context.server, OwnedArgs::of(changing.into_iter()).as_args())?;
     // On one node it would protect only the keys that this node is primary of.
     let (shared, changes): (NewValues, NewValues) =
@@ -106,11 +118,14 @@ pub(super) fn set(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let changes = Vec::from_iter(changes.into_iter().map(|(parameter, value)| (parameter.name, value)));
     let events = changes.iter().find(|(name, _)| *name == EVENTS).map(|(_, events)| events.clone());
     refresh(context.server, |tuned| tuned.by_client.extend(changes));
-    if events.is_none() && shared.is_empty() {
+    if events.is_none() && shared.is_empty() && password.is_none() {
         return context.ok();
     }
     let server = Arc::clone(context.server);
     let spread = async move {
+        if let Some(password) = password {
+            set_default_password(&server, &password).await?;
+        }
         if !shared.is_empty() {
             share(&server, shared.into_iter().map(|(it, value)| (it, Some(value))).collect()).await?;
         }

@@ -41,8 +41,8 @@ fn need_of_row(row: &Command, args: Args<'_>) -> Need {
     let is =
         |index, words: &[&str]| words.iter().any(|it| args.get(index).eq_ignore_ascii_case(it.as_bytes()));
     let is_shared = |name: &[u8]| {
-        Parameter::named(&String::from_utf8_lossy(name).to_ascii_lowercase())
-            .is_some_and(|parameter| parameter.name == MIN_REPLICAS)
+        let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+        name == super::config::PASSWORD || Parameter::named(&name).is_some_and(|it| it.name == MIN_REPLICAS)
     };
     let needs_present = match row.name {
         "hello" if args.len() <= 2 => false,
@@ -94,7 +94,7 @@ mod tests {
             timeout 1; CASK.CONFIG RESET timeout; CASK.BACKUP 1; CASK.DATABASES LIMIT 0 OFF; \
             CASK.DATABASES TOGETHER 1; CASK.PLAN THROTTLE 1; CASK.PLAN STAGE REBALANCE; CASK.COMMIT \
             STAGED t; CASK.DRAIN n; CASK.GIVEUP all CONFIRM w; CASK.CHANGES 0 FROM 0; CASK.MOMENT TAKE; \
-            CASK.PREFIX p; SENTINEL FAILOVER m; CLUSTER GETKEYSINSLOT 0 1";
+            CASK.PREFIX p; CONFIG SET requirepass p; SENTINEL FAILOVER m; CLUSTER GETKEYSINSLOT 0 1";
         for line in lines.split("; ") {
             assert_eq!(need_of(line), Need::Present, "{line}");
         }

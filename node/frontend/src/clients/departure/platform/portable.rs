@@ -21,7 +21,7 @@ pub(crate) fn side(socket: &TcpStream) -> Side {
         libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, option, (&raw mut state).cast(), &raw mut len)
     };
     // A connection that was reset has no peer.
-    match socket.peer_addr() {
+    match socket2::SockRef::from(socket).peer_addr() {
         Err(_) => Side::Reset,
         Ok(_) if state == close_wait => Side::Closed,
         Ok(_) => Side::Open,
