@@ -23,6 +23,8 @@ const HEAD_BYTES: u64 = 512;
 const BUFFER_BYTES: usize = 256 << 10;
 /// Length of the mark after a dump that `redis-cli --rdb -` has fetched.
 const END_MARK_LEN: usize = 40;
+/// The annotation that Redis writes into an append-only file.
+const TIMESTAMP: &[u8] = b"#TS:";
 const GZIP: &[u8] = b"\x1f\x8b";
 /// Formats that are not read: offset, first bytes, name and remedy.
 const FOREIGN: [(usize, &[u8], &str); 10] = [
@@ -93,11 +95,20 @@ fn read(input: impl Read, replay: &mut Replay, account: &mut Account) -> anyhow:
         }
         let has_commands = matches!(head.first(), Some(b'*' | b'#'));
         ensure!(has_commands, "the file is damaged: bytes that are no commands follow the end of the dump");
-    }
-    if head.starts_with(b"*") || head.starts_with(b"#") {
         return aof::load(input, replay, account);
     }
-    (head, input) = peek(saved::reader(input))?;
+    if head.starts_with(b"*") || head.starts_with(TIMESTAMP) {
+        return aof::load(input, replay, account);
+    }
+    if head.starts_with(b"#") {
+        // Other text files have comments, too.
+        (head, input) = peek_behind_comments(input)?;
+        if matches!(head.first(), None | Some(b'*' | b'#')) {
+            return aof::load(input, replay, account);
+        }
+    } else {
+        (head, input) = peek(saved::reader(input))?;
+    }
     let first = head.trim_ascii_start().first();
     let is_text = |byte: &u8| !byte.is_ascii_control() || byte.is_ascii_whitespace();
     let mut first_line = head.iter().take_while(|byte| !b"\n{".contains(byte));
@@ -109,7 +120,8 @@ fn read(input: impl Read, replay: &mut Replay, account: &mut Account) -> anyhow:
         }
         _ => bail!(
             "its format is unknown; known are dumps (RDB) and append-only files of Redis and Valkey, and the \
-             JSON lines of `caskctl export`, each also compressed by gzip"
+             JSON lines of `caskctl export`, each also compressed by gzip; send lines of commands with \
+             `redis-cli --pipe`"
         ),
     }
     lines::load(input, &mut replay.stage, account).map(|()| None)
@@ -120,6 +132,16 @@ fn peek<'a>(mut input: impl Read + 'a) -> io::Result<(Vec<u8>, Box<dyn BufRead +
     let mut head = Vec::new();
     input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
     Ok((head.clone(), Box::new(BufReader::with_capacity(BUFFER_BYTES, Cursor::new(head).chain(input)))))
+}
+
+/// Returns the first bytes after the lines that begin with `#`, and a reader that still has these lines.
+fn peek_behind_comments<'a>(mut input: impl BufRead + 'a) -> io::Result<(Vec<u8>, Box<dyn BufRead + 'a>)> {
+    let mut comments = Vec::new();
+    while comments.len() < BUFFER_BYTES && input.fill_buf()?.starts_with(b"#") {
+        input.by_ref().take(BUFFER_BYTES as u64).read_until(b'\n', &mut comments)?;
+    }
+    let (head, rest) = peek(input)?;
+    Ok((head, Box::new(Cursor::new(comments).chain(rest))))
 }
 
 /// Length and checksum of the bytes of a source.

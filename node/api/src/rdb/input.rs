@@ -23,6 +23,8 @@ const VALKEY_NEWEST: u32 = 80;
 const TEMPLATES_SINCE: u32 = 15;
 const EXPIRING_MEMBERS_SINCE: u32 = 17;
 const PATH_HASHES_SINCE: u32 = 81;
+/// First version of Valkey's format that may have commands between its keys.
+const COMMANDS_SINCE: u32 = 81;
 
 /// The bytes of a file or a payload that are not read yet.
 pub struct RdbInput<R> {
@@ -72,6 +74,20 @@ impl<R: Read> RdbInput<R> {
 
     pub(super) fn has_templates(&self) -> bool {
         !self.is_valkey && self.version >= TEMPLATES_SINCE
+    }
+
+    pub(super) fn may_have_commands(&self) -> bool {
+        self.is_valkey && self.version >= COMMANDS_SINCE
+    }
+
+    /// Returns the error for such a command. The keys are wrong without it, so it cannot be skipped.
+    pub(super) fn command_of_sync(&self) -> io::Error {
+        let text = format!(
+            "the file is a replica's copy from a forkless sync of Valkey, with a command between its keys at \
+             byte {} (opcode 242); only a file of SAVE or BGSAVE can be read",
+            self.offset
+        );
+        io::Error::new(io::ErrorKind::Unsupported, text)
     }
 
     /// Reads the names of the fields that later hashes share.

@@ -128,6 +128,7 @@ impl<R: Read> RdbReader<R> {
                     library(input.string()?);
                 }
                 0xf2 if input.has_templates() => input.add_template()?,
+                0xf2 if input.may_have_commands() => return Err(input.command_of_sync()),
                 // The next key is exempt from eviction.
                 0xf1 if input.has_templates() => {}
                 kind @ (0xf3 | 0xf4 | 0xf7) => self.skip_extra(kind)?,
