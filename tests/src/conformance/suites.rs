@@ -38,7 +38,7 @@ Each failure has one of these reasons:
 | ENTRIESREAD of XGROUP is capped at the number of entries added. | Redis 8.8 does the same; the tests \
   expect Redis 7.4. | 2 | 2 |
 | An approximate trim may keep more entries, and `radix-tree-keys` differs. | A node trims in blocks of \
-  `stream-node-max-entries` live entries, whatever their size. | 0 | 12 |
+  `stream-node-max-entries` live entries, or of 4 KiB by their average size. | 0 | 12 |
 | SSCAN returns a set of 600 short members at once. | COUNT is a hint, and a small collection is one page. \
   | 0 | 2 |
 | The texts of HELP differ. | They describe what a node does. | 0 | 4 |

@@ -9,6 +9,11 @@ use super::references::References;
 use super::state::{ADDED, ENTRIES, Stream, TRIMMED, open};
 use crate::arguments::{arg, integer, is, number, ok, syntax_error, wrong_arity};
 
+/// Bytes of entries that fill a block, as Redis's default of `stream-node-max-bytes` does.
+const BLOCK_BYTES: u64 = 4096;
+/// Bytes by which a stored entry exceeds that of Redis, which abbreviates its id.
+const ID_EXCESS_BYTES: u64 = 12;
+
 /// The entries that a trim keeps.
 #[derive(Clone, Copy)]
 enum Bound {
@@ -93,6 +98,7 @@ impl Options {
 
     /// Removes the oldest entries, and returns their number. An approximate trim removes whole blocks of
     /// `block` entries, as Redis removes whole nodes; so most writes of a capped stream change one leaf only.
+    /// A block of large entries has fewer, by their average size.
     fn trim(&self, stream: &mut Collection<'_>, block: u64) -> Result<u64, Stop> {
         let (len, trimmed) = (stream.len(), stream.numbers[TRIMMED]);
         // Up to `count` entries are removed from among the first `end`.
@@ -105,7 +111,9 @@ impl Options {
         if self.is_approximate {
             let by_default = if block == 0 { 10_000 } else { (100 * block).min(1_000_000) };
             let limit = Some(self.limit.unwrap_or(by_default)).filter(|it| *it > 0).unwrap_or(len);
-            let block = if block == 0 { 100 } else { block };
+            let entry_bytes = (stream.trees[ENTRIES].bytes() / len.max(1)).saturating_sub(ID_EXCESS_BYTES);
+            let fitting = (BLOCK_BYTES / entry_bytes.max(1)).max(1);
+            let block = fitting.min(if block == 0 { 100 } else { block });
             let in_blocks = |count: u64| match count < len {
                 true => count.saturating_sub((trimmed % block + count) % block),
                 false => len,

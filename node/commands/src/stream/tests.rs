@@ -58,6 +58,19 @@ fn approximate_trim_removes_whole_blocks_within_its_limit() {
 }
 
 #[test]
+fn approximate_trim_keeps_few_further_entries_if_they_are_large() {
+    for (bytes, most) in [(5000, 10), (1000, 13)] {
+        let mut store = Store::default();
+        let add = format!("XADD s MAXLEN ~ 10 * a {}", "x".repeat(bytes));
+        let lengths = (0..150).map(|_| {
+            store.run(&add);
+            store.show("XLEN s").parse::<u64>().unwrap()
+        });
+        assert_eq!(lengths.max(), Some(most));
+    }
+}
+
+#[test]
 fn write_to_a_long_stream_with_a_long_backlog_is_small() {
     let mut store = store(2048);
     store.run("XGROUP CREATE s g 0 MKSTREAM");
