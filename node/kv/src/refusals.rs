@@ -36,6 +36,7 @@ impl Refused {
     pub const KEYS_CHANGED: Self = Self("keys have changed since they were compared");
     pub const STAGE_LOST: Self = Self("the key was not changed; begin a new stage");
     pub const NO_MOMENTS: Self = Self("ERR the cluster takes no moments");
+    pub const NO_SUCH_MOMENT: Self = Self("there is no such moment:");
     pub const HISTORY_USAGE: Self = Self("ERR CASK.HISTORY takes");
     pub const CONFIG_USAGE: Self = Self("ERR CASK.CONFIG takes");
     pub const UNCONFIRMED: Self = Self("the change may or may not have been made");

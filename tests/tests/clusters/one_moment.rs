@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use caskade_tests::balancer::Balancer;
 use caskade_tests::{Builder, Client, Cluster, Finished, binary, eventually, run_for, size, with_cluster};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -214,6 +215,40 @@ fn sum_of_the_accounts_is_right_in_every_backup_export_and_undo_through_a_kill_a
             }
         }
         Ok(())
+    });
+}
+
+#[test]
+fn backups_under_writes_need_only_a_load_balancer() {
+    caskade_tests::with_own_nodes(3 * ROUND_LIMIT, async || {
+        // The nodes name an address at which none of them listens.
+        let closed = format!("127.0.0.1:{}", caskade_tests::free_port()?);
+        let cluster = Builder::new(3).variable("CASKADE_ADVERTISE_CLIENTS", &closed).start().await?;
+        let balancer = Balancer::start(cluster.addrs())?;
+        let folder = tempfile::tempdir()?;
+        let backups = folder.path().join("backups");
+        let backups = backups.to_str().context("a path")?;
+        let backup = async |addr: &str, args: &[&str]| {
+            let mut command = Command::new(binary("caskctl")?);
+            command.args(["--addr", addr, "backup"]).args(args).args(["--rate", "full"]);
+            run_for(command, ROUND_LIMIT).await?.success()
+        };
+        let mut client = cluster.node(0)?.client().await?;
+        let accounts: Vec<_> = (0..ACCOUNTS).map(|number| (account(number), BALANCE.to_string())).collect();
+        client.set_all(&accounts).await?;
+        let load = Arc::new(Load::default());
+        let mut clients = tokio::task::JoinSet::new();
+        clients.spawn(load.clone().transfer(cluster.addrs(), 0));
+        clients.spawn(load.clone().relay(cluster.addrs()));
+        for _ in 0..3 {
+            load.proceed().await?;
+            backup(balancer.addr(), &["create", backups]).await?;
+        }
+        load.stops.store(true, Ordering::SeqCst);
+        clients.join_all().await;
+        let target = Builder::new(1).start().await?;
+        backup(&target.node(0)?.addr(), &["restore", backups, "3"]).await?;
+        check_sum(&read(&mut target.node(0)?.client().await?, "").await?, "the backup")
     });
 }
 

@@ -77,16 +77,19 @@ pub(super) async fn reach<M: Mirror>(addr: &Addr, mirror: &M) -> Result<Updated,
 async fn copy_all<M: Mirror>(client: &Client, mirror: &M, moment: &Arc<Moment>) -> Result<Copied, NoMoment> {
     let (next, mut working) = (Arc::new(AtomicU16::new(0)), JoinSet::new());
     for _ in 0..CONNECTIONS {
-        let (addr, mirror, moment, next) =
-            (client.addr().clone(), mirror.clone(), moment.clone(), next.clone());
+        let taker = client.clone();
+        let mirror = mirror.clone();
+        let moment = moment.clone();
+        let next = next.clone();
         working.spawn(async move {
-            let (mut client, mut copied) = (Client::connect(&addr).await?, Copied::default());
+            let mut client = Client::connect(taker.addr()).await?;
+            let mut copied = Copied::default();
             loop {
                 let partition = next.fetch_add(1, Ordering::Relaxed);
                 if !all_partitions().contains(&partition) {
                     return Ok(copied);
                 }
-                let more = copy(&mut client, &mirror, &moment, partition).await;
+                let more = copy((&mut client, &taker), &mirror, &moment, partition).await;
                 copied =
                     copied.plus(more.inspect_err(|_| next.store(all_partitions().end, Ordering::Relaxed))?);
             }
@@ -102,9 +105,10 @@ async fn copy_all<M: Mirror>(client: &Client, mirror: &M, moment: &Arc<Moment>) 
     all
 }
 
-/// Copies what a partition had at the moment and the mirror has not.
+/// Copies what a partition had at the moment and the mirror has not. `taker`: the connection that has taken
+/// the moment.
 async fn copy(
-    client: &mut Client,
+    (client, taker): (&mut Client, &Client),
     mirror: &impl Mirror,
     moment: &Moment,
     partition: Partition,
@@ -122,8 +126,15 @@ async fn copy(
         }
         let mut next = Some(if is_whole { 0 } else { mirror.highest_version(partition) });
         while let Some(after) = next {
-            let answer =
-                client.ask(cmd("CASK.MOMENT").arg("READ").arg(moment.id).arg(partition).arg(after)).await?;
+            let read = cmd("CASK.MOMENT").arg("READ").arg(moment.id).arg(partition).arg(after).to_owned();
+            let answer = match client.ask(&read).await {
+                // Behind a load balancer, a further connection to the same address may reach another node.
+                Err(error) if error.is(Refused::NO_SUCH_MOMENT) => {
+                    *client = taker.clone();
+                    client.ask(&read).await?
+                }
+                answer => answer?,
+            };
             let records;
             (next, records) = read_page(answer).ok_or_else(|| unreadable(client))?;
             copied.store(mirror, records)?;

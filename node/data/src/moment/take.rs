@@ -12,6 +12,7 @@ use caskade_api::sorting::IndexSort;
 use caskade_base::id::{NodeId, Partition};
 use caskade_engine::Version;
 use caskade_engine::slots::all_partitions;
+use caskade_kv::refusals::Refused;
 use caskade_kv::{Failure, TransactionId};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -173,7 +174,7 @@ fn in_doubt_and_committed(cuts: Vec<MomentAnswer>) -> Result<Vec<TransactionId>,
 }
 
 fn no_moment(why: &str) -> Failure {
-    Failure::Refused(format!("there is no such moment: {why}; nothing was changed; take another one"))
+    Failure::Refused(Refused::NO_SUCH_MOMENT.with(&format!("{why}; nothing was changed; take another one")))
 }
 
 fn unfit() -> Failure {
