@@ -181,10 +181,13 @@ fn command_info_is_that_of_redis() {
             let entry = theirs.get_mut(name).with_context(|| format!("redis-server has no {name}"))?;
             entry.insert("arity", Reply::Integer(-3));
         }
+        let mut newer = without_wording(descriptions(Reference::start_newer().await?.addr())?);
+        // Redis 8 has WAIT in the category `blocking`, and 7.0 has not.
+        let categories = newer["wait"]["ACL categories"].clone();
+        theirs.get_mut("wait").context("redis-server has no WAIT")?.insert("ACL categories", categories);
         let (common, mut different) = described::compare(&theirs, &ours);
         ensure!(common > 240, "{common} commands and subcommands in common");
         // Redis 8 describes the commands that 7.0 lacks, and those whose description was corrected since.
-        let mut newer = without_wording(descriptions(Reference::start_newer().await?.addr())?);
         newer.retain(|name, _| families::all().any(|form| form.name.eq_ignore_ascii_case(name)));
         for (name, entry) in &mut newer {
             for (field, value) in theirs.get(name).into_iter().flatten() {

@@ -102,10 +102,10 @@ rows! {
     keys::del => spec("unlink", -2, GROUP, WRITE | FAST).on(&[many(1, -1, 1, RM | DELETE)]).acl(acl::KEYSPACE)
         .kind(Kind::Delete).tips(&[MULTI_SHARD, AGG_SUM])
         .docs("key...", "Removes keys."),
-    wait::wait => spec("wait", 3, GROUP, NOSCRIPT).acl(acl::CONNECTION).tips(&[ALL_SHARDS, AGG_MIN])
-        .of(Connection)
+    wait::wait => spec("wait", 3, GROUP, NOSCRIPT).acl(acl::CONNECTION | acl::BLOCKING)
+        .tips(&[ALL_SHARDS, AGG_MIN]).of(Connection)
         .docs("replicas timeout_ms", "Returns how many further copies have the writes of the connection."),
-    durability::waitaof => spec("waitaof", 4, GROUP, NOSCRIPT).acl(acl::CONNECTION)
+    durability::waitaof => spec("waitaof", 4, GROUP, NOSCRIPT).acl(acl::CONNECTION | acl::BLOCKING)
         .tips(&[ALL_SHARDS, AGG_MIN]).of(Connection)
         .docs("primaries replicas timeout_ms",
               "Syncs all acknowledged writes. Returns 1 if every primary has them on disk, and how many \

@@ -40,6 +40,24 @@ fn one_node_answers_about_durability_as_redis_does_and_writes_no_dump() {
 }
 
 #[test]
+fn synced_write_is_confirmed_however_short_the_time_out_is() {
+    with_cluster(Builder::new(3).sync("always"), LIMIT, async |cluster| {
+        wait_until_ready(cluster).await?;
+        let wire = &mut Wire::connect(&cluster.node(0)?.addr())?;
+        (0..300).try_for_each(|key| talk(wire, &[(&format!("SET {key} v"), "OK"), ("WAITAOF 1 0 1", "1 0")]))
+    });
+}
+
+#[test]
+fn category_blocking_has_the_commands_that_wait_for_copies() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let wire = &mut Wire::connect(&cluster.node(0)?.addr())?;
+        talk(wire, &[("ACL SETUSER worker on nopass +@blocking", "OK"), ("AUTH worker any", "OK")])?;
+        talk(wire, &[("WAIT 0 0", "0"), ("WAITAOF 1 0 0", "1 0")])
+    });
+}
+
+#[test]
 fn weak_sync_of_any_node_is_confirmed_only_after_its_disk_has_the_writes() {
     caskade_tests::with_own_nodes(LIMIT, async || {
         let disks = SlowDisks::new().await?;

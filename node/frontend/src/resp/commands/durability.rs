@@ -18,6 +18,9 @@ use crate::resp::written::Written;
 
 /// Pause before the nodes are asked again.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// Time for which the nodes' first answers are awaited even after a shorter time-out. Without them, the reply
+/// would deny writes that are synced already.
+const FIRST_ROUND: Duration = Duration::from_secs(1);
 /// Longest time of SAVE and BGSAVE, and of WAITAOF within a transaction. It outlasts a failover.
 const SAVE_TIME_MAX: Duration = Duration::from_secs(10);
 const NOT_SAVED: &str = "ERR a partition has no primary, or a node has not confirmed its sync; with sync = \
@@ -35,8 +38,9 @@ async fn sync_until(
     let front_ends = server.plane.front_ends();
     let deadline = tokio::time::Instant::now() + time;
     let (mut found, partitions) = (Durability::default(), written.partitions());
-    while let Ok(round) = tokio::time::timeout_at(deadline, front_ends.make_durable_in(&partitions)).await {
-        found = round;
+    let mut until = deadline.max(tokio::time::Instant::now() + FIRST_ROUND);
+    while let Ok(round) = tokio::time::timeout_at(until, front_ends.make_durable_in(&partitions)).await {
+        (found, until) = (round, deadline);
         let next = tokio::time::Instant::now() + ROUND_PAUSE;
         if is_enough(found) {
             break;
