@@ -109,12 +109,21 @@ fn read(input: impl Read, replay: &mut Replay, account: &mut Account) -> anyhow:
     } else {
         (head, input) = peek(saved::reader(input))?;
     }
-    let first = head.trim_ascii_start().first();
+    check_json_lines(&head)?;
+    lines::load(input, &mut replay.stage, account).map(|()| None)
+}
+
+/// Checks that a text begins as JSON lines do.
+///
+/// # Errors
+/// It has another format, which the error names if it can.
+fn check_json_lines(head: &[u8]) -> anyhow::Result<()> {
+    let text = head.trim_ascii_start();
     let is_text = |byte: &u8| !byte.is_ascii_control() || byte.is_ascii_whitespace();
     let mut first_line = head.iter().take_while(|byte| !b"\n{".contains(byte));
-    match first {
-        None | Some(b'{') => {}
-        Some(b'[') => bail!("it is an array of JSON: use `jq -c '.[]' FILE | caskctl import -`"),
+    match text {
+        _ if text.is_empty() || text.starts_with(b"{") => Ok(()),
+        [b'[', ..] => bail!("it is an array of JSON: use `jq -c '.[]' FILE | caskctl import -`"),
         _ if head.iter().all(is_text) && first_line.any(|byte| b",;\t".contains(byte)) => {
             bail!("it seems to be CSV, which only other programs read: export with `--format jsonl`")
         }
@@ -124,7 +133,6 @@ fn read(input: impl Read, replay: &mut Replay, account: &mut Account) -> anyhow:
              `redis-cli --pipe`"
         ),
     }
-    lines::load(input, &mut replay.stage, account).map(|()| None)
 }
 
 /// Returns the first bytes, and a reader that begins with them.
