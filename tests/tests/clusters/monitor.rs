@@ -10,6 +10,7 @@ use caskade_tests::conformance::wire::{Wire, encoded};
 use caskade_tests::{Builder, with_cluster};
 use tokio::task::block_in_place;
 
+use crate::driver::pipeline;
 use crate::redis_clients::LIMIT;
 
 const NOTICE: &str = "[0 caskade:0] \"NOTICE\" ";
@@ -119,6 +120,26 @@ fn lines_of_conversation(addr: &str) -> Result<Vec<String>> {
     }
     let lines = lines_so_far(&mut monitor, &[addr.to_owned()])?;
     Ok(lines.iter().map(|line| line.replace(port, "PORT")).collect())
+}
+
+#[test]
+fn lines_of_a_pipelined_script_precede_those_of_later_commands() {
+    for nodes in [1, 3] {
+        with_cluster(Builder::new(nodes), LIMIT, async |cluster| {
+            let addr = cluster.node(0)?.addr();
+            let mut monitor = monitor_at(&addr)?;
+            let script = "return(redis.call('INCR',KEYS[1]))";
+            let commands = (0..10).flat_map(|key| [format!("EVAL {script} 1 {key}"), format!("GET {key}")]);
+            pipeline(&mut Wire::connect(&addr)?, commands)?;
+            let expected = (0..10).flat_map(|key| {
+                let call = format!(r#"[0 lua] "INCR" "{key}""#);
+                [format!(r#""EVAL" "{script}" "1" "{key}""#), call, format!(r#""GET" "{key}""#)]
+            });
+            let lines = lines_so_far(&mut monitor, &[addr])?;
+            ensure!(lines == Vec::from_iter(expected), "{lines:#?}");
+            Ok(())
+        });
+    }
 }
 
 #[test]

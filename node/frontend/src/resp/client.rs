@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use caskade_base::channels::Subscriber;
-use caskade_data::{InFlight, Monitor, Slice};
+use caskade_data::Monitor;
 use parking_lot::Mutex;
 
 use super::caching::{Caching, Seen};
@@ -18,6 +18,7 @@ use super::written::Written;
 use crate::access::Session;
 use crate::clients::blocked::OwnBlocked;
 use crate::clients::{Clients, Guard};
+use crate::connection::order::Order;
 use crate::databases::Selected;
 use crate::monitor::ScriptLines;
 use crate::node::masters::Candidate;
@@ -61,30 +62,6 @@ pub(super) struct Queue {
     pub(super) arguments: usize,
     /// Whether a command could not be queued: EXEC then discards the transaction.
     pub(super) spoiled: bool,
-}
-
-/// The order of a connection's commands.
-#[derive(Debug, Default)]
-pub(super) struct Order {
-    /// Whether the client wants all its commands in order, and not only those of a key.
-    pub(super) is_wanted: bool,
-    /// Whether that holds for the commands in flight.
-    pub(super) is_total: bool,
-    pub(super) in_flight: InFlight,
-    /// The commands behind those.
-    pub(super) slice: Slice,
-    /// Bytes of their arguments.
-    pub(super) slice_bytes: usize,
-    /// Memory of the transactions among them.
-    pub(super) queued_weight: u64,
-    /// Whether the running command must join the slice, unless it ends at once or enters the log.
-    pub(super) is_pipelined: bool,
-    /// Whether a write has failed, so that the commands that have arrived with it are refused.
-    pub(super) is_broken: bool,
-    /// Whether any command has, so that they do not wait for a primary again.
-    pub(super) has_waited: bool,
-    /// Bytes of input that are not parsed.
-    pub(super) unparsed_bytes: usize,
 }
 
 /// State of a connection's client.

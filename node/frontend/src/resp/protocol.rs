@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use self::counting::{asked, ended};
 use super::caching::Seen;
-use super::client::{Client, Fate, Order};
+use super::client::{Client, Fate};
 use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::Encoder;
 use super::interrupts::{arrived, overrun, pause_over, sighted};
@@ -33,6 +33,7 @@ use super::state::ServerState;
 use super::waiting::{Counted, Waiting, What};
 use crate::clients::Pause;
 use crate::clients::departure::Departure;
+use crate::connection::order::Order;
 use crate::connection::pipeline::{Pending, answer_of};
 use crate::connection::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
 use crate::connection::shared_state::StateCheck;
@@ -203,7 +204,7 @@ impl ClientProtocol for Resp {
     }
 
     fn end(&mut self, halt: Halt) -> Halt {
-        self.client.order.end_starts(&self.server, halt)
+        self.client.order.end_starts(&self.server.sequencer, &self.server.front_end.limits, halt)
     }
 
     fn wanted(&self, input: &BytesMut) -> usize {

@@ -6,30 +6,23 @@
 //! so it then runs beside no other command than the scripts of its slice.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use caskade_base::exchange::Ticket;
 use caskade_base::mutation::{Mutation, planted};
 use caskade_data::{InFlight, stops_pipeline};
 
-use super::client::{Client, Order};
+use super::client::Client;
 use super::commands::{Command, Handled, Reply, TABLE};
 use super::parser::{Args, OwnedArgs};
 use super::reply::{Refusal, is_failure};
 use super::state::ServerState;
 use super::waiting::Waiting;
-use crate::connection::order::{Claims, KeyHash};
+use crate::connection::order::{Claims, KeyHash, Order, SLICE_BYTES_MAX};
 use crate::connection::pipeline::Pipeline;
 use crate::connection::protocol::Halt;
 
-/// Bytes of arguments from which on a slice takes no further command.
-const SLICE_BYTES_MAX: usize = 1 << 20;
-/// Part of the pool that the values of one piece may fill. A larger piece is halved.
-const READ_PARTS: u64 = 32;
 /// Upper bound of the commands of a MULTI that joins a slice.
 const JOINED_COMMANDS_MAX: usize = 512;
-/// Bytes of input up to which a connection reads on while its commands wait in their order.
-const GATHERED_BYTES_MAX: usize = 32 << 10;
 
 /// Checks that a command may start now, and notes for its handler how. `has_next`: input follows it.
 #[inline]
@@ -166,22 +159,6 @@ pub(super) fn note_start(
 }
 
 impl Order {
-    /// Starts the slice after the last command that could join it, and returns the connection's halt.
-    #[inline]
-    pub(super) fn end_starts(&mut self, server: &Arc<ServerState>, halt: Halt) -> Halt {
-        if !self.slice.is_empty() {
-            let limits = &server.front_end.limits;
-            let bytes_max = limits.message_bytes_max().min((limits.pool.size() / READ_PARTS) as usize);
-            self.in_flight = self.slice.start(&server.sequencer, self.in_flight, bytes_max);
-            // If the slice has no pending reply, nothing else would wake the next command.
-            return if halt == Halt::MustWait { Halt::GoOn } else { halt };
-        }
-        let gathers = matches!(self.in_flight, InFlight::Closed | InFlight::Scripts | InFlight::Logged)
-            && !self.has_waited
-            && self.unparsed_bytes < GATHERED_BYTES_MAX;
-        if halt == Halt::MustWait && gathers { Halt::Gathering } else { halt }
-    }
-
     /// Notes the refusal of a command.
     pub(super) fn note_refusal(&mut self, name: &str, refusal: &Refusal) {
         if is_failure(&refusal.0) {

@@ -194,6 +194,10 @@ pub(super) fn start(
     if !only_reads {
         keys.first().inspect(|key| context.client.written.note(key));
     }
+    // Monitors get the lines of a script at its end, and those of later commands at their start.
+    if context.server.is_monitored() {
+        context.client.order.seal();
+    }
     let kept = context.client.calls.take().and_then(|kept| kept.downcast::<Mutex<Calls>>().ok());
     let calls = kept.unwrap_or_else(|| Arc::new(Mutex::new(Calls::new(context))));
     let mut caller = Caller::of(context, only_reads);
