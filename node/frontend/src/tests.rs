@@ -108,7 +108,7 @@ async fn connections_over_tls_end_with_a_close_notify() {
     assert_eq!(served.until_end(redis, "PING\r\nPOST / HTTP/1.1\r\n").await, "+PONG\r\n");
     assert_eq!(served.until_end(memcached, "mn\r\nquit\r\n").await, "MN\r\n");
     assert_eq!(served.until_end(memcached, "GET / HTTP/1.1\r\n").await, "");
-    assert_eq!(served.until_end(memcached, b"\x80").await, "");
+    assert_eq!(served.until_end(memcached, [&b"\x80\x17"[..], &[0; 22]].concat()).await, "");
 
     let (mut killed, mut deleted, mut operator) =
         (served.connect(redis).await, served.connect(redis).await, served.connect(redis).await);

@@ -203,6 +203,17 @@ pub enum Action {
     Once(#[serde(deserialize_with = "crate::nesting::bounded")] Box<Once>),
     /// Reads as [`Action::ReadRecord`] does, but a string in pages as a plain one. Protocol 3.
     ReadWhole,
+    /// Counts as [`Action::Count`] does, and sets the expiry of a present key. Protocol 7.
+    CountUntil {
+        /// The added or subtracted number.
+        delta: u64,
+        /// Whether to subtract.
+        down: bool,
+        /// As in [`Action::Count`].
+        fresh: Option<(u64, Fresh)>,
+        /// The new expiry.
+        expiry: ExpiryPolicy,
+    },
 }
 
 /// Condition for setting an expiry.

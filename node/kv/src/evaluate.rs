@@ -50,10 +50,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
             _ => (Effect::Nothing, Outcome::Changed(false)),
         },
         Action::Add(delta) => add(*delta, live)?,
-        Action::Persist => match live.filter(|entry| entry.expiry_ms != 0) {
-            Some(entry) => (rewrite(entry, 0), Outcome::Changed(true)),
-            None => (Effect::Nothing, Outcome::Changed(false)),
-        },
+        Action::Persist => persist(live),
         Action::IfVersion(version, action) => match live {
             None => (Effect::Nothing, Outcome::Absent),
             Some(entry) if entry.version != *version => (Effect::Nothing, Outcome::Unmet),
@@ -75,6 +72,9 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         Action::SetRange { offset, value } => set_range(*offset, value, live, at)?,
         Action::AddFloat(number) => add_float(number, live)?,
         Action::Count { delta, down, fresh } => count(*delta, *down, *fresh, live, at)?,
+        Action::CountUntil { delta, down, fresh, expiry } => {
+            count_until(count(*delta, *down, *fresh, live, at)?, *expiry, live, at)
+        }
         Action::ReadRange(start, end) => {
             (Effect::Nothing, Outcome::Value(live.map(|e| part(e, *start, *end))))
         }
@@ -113,6 +113,13 @@ fn place(count: u64) -> i64 {
 /// Returns a write of the same value and flags with another expiry.
 fn rewrite(entry: &Entry, expiry_ms: u64) -> Effect {
     Effect::Write { value: entry.value.clone(), user_flags: entry.user_flags, expiry_ms }
+}
+
+fn persist(live: Option<&Entry>) -> (Effect, Outcome) {
+    match live.filter(|entry| entry.expiry_ms != 0) {
+        Some(entry) => (rewrite(entry, 0), Outcome::Changed(true)),
+        None => (Effect::Nothing, Outcome::Changed(false)),
+    }
 }
 
 fn add(delta: i64, live: Option<&Entry>) -> Result<(Effect, Outcome), ActionError> {
@@ -251,6 +258,18 @@ fn count(delta: u64, down: bool, fresh: Option<(u64, Fresh)>, live: Option<&Entr
     Ok((effect, Outcome::Entry(Some(after))))
 }
 
+/// Gives a present key that was counted a new expiry.
+fn count_until(
+    counted: (Effect, Outcome),
+    expiry: ExpiryPolicy,
+    live: Option<&Entry>,
+    at: &At,
+) -> (Effect, Outcome) {
+    let (Some(_), Outcome::Entry(Some(after))) = (live, &counted.1) else { return counted };
+    let Some(expiry_ms) = expiry_of(expiry, live, at) else { return (Effect::Remove, counted.1) };
+    (rewrite(after, expiry_ms), Outcome::Entry(Some(Entry { expiry_ms, ..after.clone() })))
+}
+
 fn part(entry: &Entry, start: i64, end: i64) -> Bytes {
     match bits::places(start, end, entry.value.len() as u64) {
         // A copy: a slice would keep the whole value in memory, and no bound would count it.
@@ -311,7 +330,10 @@ fn named(action: &Action, live: Option<&Entry>, effect: &Effect) -> &'static [Ev
         (Action::Expire(..) | Action::ReadUntil(_), _) => &[Event::Expire],
         (Action::Fetch(Fetch { expiry: ExpiryPolicy::Until(_), .. }), _)
         | (Action::Invalidate(ExpiryPolicy::Until(_)), _) => &[Event::Expire],
-        (Action::Add(_) | Action::Count { .. }, _) => &[Event::IncrementBy],
+        (Action::CountUntil { expiry: ExpiryPolicy::Until(_), .. }, _) => {
+            &[Event::IncrementBy, Event::Expire]
+        }
+        (Action::Add(_) | Action::Count { .. } | Action::CountUntil { .. }, _) => &[Event::IncrementBy],
         (Action::AddFloat(_), _) => &[Event::IncrementByFloat],
         (Action::Increase(increase), _) => increase.events(live),
         (Action::Extend { .. }, _) => &[Event::Append],

@@ -12,9 +12,9 @@ use super::Line;
 use super::steps::Step;
 
 /// Maximum number of commands sent together.
-const BATCH: usize = 8;
+pub(super) const BATCH: usize = 8;
 /// A cas value that no record has.
-const NO_CAS: u64 = u64::MAX - 7;
+pub(super) const NO_CAS: u64 = u64::MAX - 7;
 /// Maximum difference of times left, in seconds.
 const TTL_APART_MAX: u64 = 2;
 

@@ -17,7 +17,6 @@ pub struct Difference {
 }
 
 const SET_A: &str = "set a 0 100 1\r\n5\r\n";
-const ACCESS: &str = "Reads write nothing, so that the last access of a key is unknown.";
 
 /// All known differences.
 pub const DIFFERENCES: &[Difference] = &[
@@ -60,20 +59,31 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         about: "flags h and l (hit before, last access) of `mg`",
-        send: &[SET_A, "mg a h\r\n"],
-        caskade: "CLIENT_ERROR flags h and l are not supported",
-        memcached: "HD h0",
-        why: ACCESS,
+        send: &[SET_A, "get a\r\n", "mg a h\r\n"],
+        caskade: "HD h0",
+        memcached: "HD h1",
+        why: "A read writes nothing. Each node remembers the reads with h or l that it has answered, of \
+              up to 65,536 records. A record that it does not remember, also one with a new expiry, has h0 \
+              and l0.",
     },
     Difference {
-        about: "flag T (time to live) of `ma`",
-        send: &[SET_A, "ma a T100\r\n"],
-        caskade: "CLIENT_ERROR flag T of ma is not supported",
-        memcached: "HD",
-        why: "Counting and setting the expiry are two operations in Caskade and would not be atomic.",
+        about: "the cas value of `mg` with h or l",
+        send: &[],
+        caskade: "has 32 bits, and stands for the version. The node that answered remembers up to 65,536 of \
+                  them; any other node, or one that has forgotten it, answers `EX`",
+        memcached: "the same as without these flags",
+        why: "meta-memcache sends these flags, and ignores a cas value of more than 32 bits. It does ignore \
+              that of a write: take the value from `get_cas`, not from `set_cas`.",
     },
     Difference {
-        about: "`ma` that creates an absent key (N) with a cas value (C)",
+        about: "`ma` with T on a number that grows by a digit",
+        send: &["set a 0 0 1\r\n9\r\n", "ma a T100\r\n", "mg a t\r\n"],
+        caskade: "HD t",
+        memcached: "HD t-1",
+        why: "The key gets the new expiry. memcached 1.6.18 sets it on the item that it has replaced.",
+    },
+    Difference {
+        about: "`ma` that creates an absent key (N) with a cas value (C), and such a binary increment",
         send: &["ma none N0 C5\r\n"],
         caskade: "NF",
         memcached: "HD",
@@ -126,8 +136,8 @@ pub const DIFFERENCES: &[Difference] = &[
         send: &["get a\tb\r\n"],
         caskade: "CLIENT_ERROR bad command line format",
         memcached: "END",
-        why: "protocol.txt does not allow them. Keys of arbitrary bytes can be sent in base64 (flag b) or \
-              by RESP.",
+        why: "protocol.txt does not allow them. Keys of arbitrary bytes can be sent in base64 (flag b), in \
+              the binary protocol, or by RESP.",
     },
     Difference {
         about: "keys in base64 that no encoder writes",
@@ -159,11 +169,11 @@ pub const DIFFERENCES: &[Difference] = &[
         why: "The memcached version whose protocol the node implements, and the version of the node.",
     },
     Difference {
-        about: "`stats reset`, `stats detail`, `stats cachedump`, `stats conns`",
-        send: &["stats reset\r\n"],
-        caskade: "CLIENT_ERROR stats reset is not supported",
-        memcached: "RESET",
-        why: "The counters are shared with the other front ends, and the node has no counters by prefix.",
+        about: "`stats detail`, `stats conns`",
+        send: &["stats detail on\r\n"],
+        caskade: "CLIENT_ERROR stats detail is not supported",
+        memcached: "OK",
+        why: "The node has no counters by prefix, and lists no connections of this port.",
     },
     Difference {
         about: "commands on memcached's memory: `cache_memlimit`, `slabs`, `lru`, `lru_crawler` except \
@@ -171,7 +181,8 @@ pub const DIFFERENCES: &[Difference] = &[
         send: &["cache_memlimit 64\r\n"],
         caskade: "ERROR",
         memcached: "OK",
-        why: "Caskade has no slabs, and `caskctl database limit` controls eviction.",
+        why: "Caskade has no slabs, and `caskctl database limit` controls eviction: no client can make \
+              the store drop values.",
     },
     Difference {
         about: "`incr` and `decr` to fewer digits",
@@ -199,10 +210,17 @@ pub const DIFFERENCES: &[Difference] = &[
         why: "Every input is bounded.",
     },
     Difference {
+        about: "SASL where no password is required",
+        send: &[],
+        caskade: "checks user and password",
+        memcached: "does not know the commands, so clients continue without a log-in",
+        why: "A client may log in as another user than the default one.",
+    },
+    Difference {
         about: "failures of the cluster",
         send: &[],
         caskade: "`SERVER_ERROR` and the reason; for a write, whether it was not executed or its outcome is \
-                  unknown",
+                  unknown. The binary protocol has the status 0x86 or 0x82 if nothing was done, else 0x84",
         memcached: "a cache has none",
         why: "An unreadable key is not a miss, and a write that may have been executed is not reported as \
               rejected.",

@@ -23,10 +23,7 @@ impl Line {
     /// # Errors
     /// No server listens there.
     pub fn connect(addr: &str) -> Result<Self> {
-        let stream = TcpStream::connect(addr).with_context(|| format!("connecting to {addr}"))?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
-        Ok(Self { stream, read: Vec::new() })
+        Ok(Self { stream: connect(addr)?, read: Vec::new() })
     }
 
     /// Sends all commands, then reads the answers; returns the answer to each.
@@ -59,6 +56,14 @@ impl Line {
             self.read.extend_from_slice(piece.get(..count).unwrap_or_default());
         }
     }
+}
+
+/// Opens a connection whose reads have a time limit.
+pub(super) fn connect(addr: &str) -> Result<TcpStream> {
+    let stream = TcpStream::connect(addr).with_context(|| format!("connecting to {addr}"))?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(ANSWER_MAX))?;
+    Ok(stream)
 }
 
 /// Returns the beginning of the first line from `from` on that is the mark.

@@ -2,8 +2,9 @@
 //!
 //! [`steps`] draws commands, [`compare`] sends them and compares the answers, [`differences`] lists known
 //! differences with reasons and commands that show them, and [`document`] renders `docs/memcached.md` from
-//! these.
+//! these. [`binary`] draws and compares requests of the binary protocol.
 
+pub mod binary;
 pub mod compare;
 pub mod differences;
 pub mod document;

@@ -198,6 +198,8 @@ impl Draw {
             "ms {} 1 I C18446744073709551000\r\nx",
             "ms {} 1 I\r\nx",
             "ma {} v",
+            "ma {} D0 T-1",
+            "ma {} D0 T5000",
         ]);
         // The node changes the cas value when a client wins.
         Step::line(line.replace("{}", key)).about(key).touches(&[key])
@@ -350,7 +352,9 @@ impl Draw {
         let delta = self.one(&["", " D2", " D18446744073709551615"]);
         // As with mg, the flag t is last.
         let (flags, ttl) = (self.flags(&["v", "k", "c", "O1"]), self.one(&["", " t"]));
-        let more = self.one(&["", "", " q", " N0", " N5000 J13", " J5"]);
+        let more = self.one(&["", "", " q", " N0", " N5000 J13", " J5", " T5000", " T0", " N5000 T2592000"]);
+        // memcached loses the new expiry of a number that grows by a digit.
+        let delta = if more.contains('T') { " D0" } else { delta };
         Step::line(format!("ma {key}{flags}{mode}{delta}{more}{ttl}")).about(key)
     }
 }

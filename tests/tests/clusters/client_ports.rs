@@ -112,21 +112,6 @@ fn http_requests_end_the_connection_and_nothing_of_their_bodies_is_executed() {
 }
 
 #[test]
-fn probe_of_the_binary_protocol_is_closed_at_once() {
-    with_cluster(Builder::new(1), LIMIT, async |cluster| {
-        let addr = cluster.node(0)?.memcached_addr();
-        // A whole NOOP, and its first byte alone: the node must not wait for the rest.
-        let noop = [&[0x80, 0x0a][..], &[0; 22]].concat();
-        for probe in [&noop[..], &[0x80]] {
-            ensure!(exchange(&addr, probe).await?.is_empty());
-        }
-        let received = exchange(&addr, b"set k 0 0 1\r\n\x80\r\nget k\r\nquit\r\n").await?;
-        ensure!(received.starts_with("STORED\r\nVALUE k 0 1\r\n"), "a value may begin so: {received}");
-        Ok(())
-    });
-}
-
-#[test]
 fn one_client_too_many_is_reported_so_and_operators_still_get_in() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let node = cluster.node(0)?;

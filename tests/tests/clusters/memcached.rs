@@ -1,16 +1,19 @@
 //! The memcached port: answers like memcached's, the same keys as for Redis clients, through any node.
 
+mod binary;
+mod order;
+
 use std::iter;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use caskade_tests::memcached::compare::Pair;
 use caskade_tests::memcached::differences::{DIFFERENCES, Difference};
 use caskade_tests::memcached::document::document;
 use caskade_tests::memcached::steps::steps;
 use caskade_tests::memcached::{Line, Memcached};
-use caskade_tests::{Builder, Python, with_cluster};
+use caskade_tests::{Builder, Python, run_for, tools, with_cluster};
 use redis::cmd;
 
 const LIMIT: Duration = Duration::from_secs(240);
@@ -21,18 +24,27 @@ const COMMANDS_MIN: usize = 60_000;
 
 #[test]
 fn random_commands_are_answered_as_by_memcached() {
-    with_cluster(one_node(), LIMIT, async |cluster| {
-        let Some(memcached) = Memcached::start()? else { return Ok(()) };
-        let mut pair = Pair::connect(&cluster.node(0)?.memcached_addr(), memcached.addr())?;
-        let seeds = match std::env::var("CASKADE_MEMCACHED_SEED") {
-            Ok(seed) => vec![seed.parse()?],
-            Err(_) => (1..=COMMANDS_MIN.div_ceil(SEQUENCE) as u64).collect(),
-        };
-        for seed in seeds {
-            compare(&mut pair, seed)?;
-        }
-        Ok(())
-    });
+    // On several nodes the commands of a batch share transactions and rounds of reads.
+    for (builder, commands) in [(one_node(), COMMANDS_MIN), (three_nodes(), COMMANDS_MIN / 10)] {
+        with_cluster(builder, LIMIT, async |cluster| {
+            let Some(memcached) = Memcached::start()? else { return Ok(()) };
+            let mut pair = Pair::connect(&cluster.node(0)?.memcached_addr(), memcached.addr())?;
+            seeds(commands)?.into_iter().try_for_each(|seed| compare(&mut pair, seed))
+        });
+    }
+}
+
+/// Returns the seeds of the sequences with so many commands.
+fn seeds(commands: usize) -> Result<Vec<u64>> {
+    Ok(match std::env::var("CASKADE_MEMCACHED_SEED") {
+        Ok(seed) => vec![seed.parse()?],
+        Err(_) => (1..=commands.div_ceil(SEQUENCE) as u64).collect(),
+    })
+}
+
+/// Sends commands together, and returns their answers.
+fn ask(line: &mut Line, commands: &str) -> Result<String> {
+    Ok(String::from_utf8_lossy(&line.ask(&[commands.into()])?.concat()).into_owned())
 }
 
 fn compare(pair: &mut Pair, seed: u64) -> Result<()> {
@@ -47,6 +59,10 @@ fn compare(pair: &mut Pair, seed: u64) -> Result<()> {
 /// Describes a node without fsync, because these tests kill no node.
 fn one_node() -> Builder {
     Builder::new(1).sync("never")
+}
+
+fn three_nodes() -> Builder {
+    Builder::new(3).sync("never")
 }
 
 #[test]
@@ -105,10 +121,7 @@ fn same_keys_are_seen_by_both_kinds_of_clients() {
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
         let node = cluster.node(0)?;
         let (mut redis, mut line) = (node.client().await?, Line::connect(&node.memcached_addr())?);
-        let mut ask = |command: &str| -> Result<String> {
-            let answers = line.ask(&[command.as_bytes().to_vec()])?;
-            Ok(String::from_utf8_lossy(&answers.concat()).into_owned())
-        };
+        let mut ask = |command: &str| ask(&mut line, command);
         ensure!(ask("set k 9 100 2\r\n41\r\n")? == "STORED\r\n");
         let number: i64 = redis.ask(cmd("INCR").arg("k")).await?;
         ensure!(number == 42);
@@ -138,6 +151,42 @@ fn pymemcache_works_with_one_node_and_with_three() {
 #[test]
 fn python_memcached_works_with_one_node_and_with_three() {
     python_script("python-memcached", "with_python_memcached.py");
+}
+
+#[test]
+fn meta_memcache_works_with_one_node_and_with_three() {
+    python_script("meta-memcache", "with_meta_memcache.py");
+}
+
+#[test]
+fn php_and_its_sessions_work_with_one_node_and_with_three() {
+    let probe = ["-r", "exit(extension_loaded('memcached') ? 0 : 1);"];
+    script_of("php", "php-memcached", probe, "with_php_memcached.php");
+}
+
+#[test]
+fn dalli_works_with_one_node_and_with_three() {
+    script_of("ruby", "ruby-dalli", ["-e", "require 'dalli'"], "with_dalli.rb");
+}
+
+/// Runs a script against one node, then against three. `probe` succeeds if Debian's `package` is installed.
+fn script_of(interpreter: &str, package: &str, probe: [&str; 2], script: &str) {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(script);
+    for builder in [one_node(), three_nodes()] {
+        with_cluster(builder, LIMIT, async |cluster| {
+            let mut command = tools::command(interpreter)?;
+            command.args(probe);
+            let found = run_for(command, LIMIT).await?.success();
+            found
+                .with_context(|| format!("no client library (Debian: {package})"))
+                .map_err(tools::missing)?;
+            let mut command = tools::command(interpreter)?;
+            command.arg(&script).args(cluster.nodes().iter().map(|node| node.memcached_addr()));
+            let printed = run_for(command, LIMIT).await?.success()?;
+            ensure!(printed.trim() == "ok", "{printed}");
+            Ok(())
+        });
+    }
 }
 
 /// Runs a script that uses `package` against one node, then against three.

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use caskade_cluster::fuzz::pieces;
 
+use super::binary::MAGIC;
 use super::parser::Parser;
 use super::request::Request;
 
@@ -31,6 +32,9 @@ fn read<'a>(parts: impl Iterator<Item = &'a [u8]>) -> Vec<Request> {
 pub fn run(input: &[u8]) {
     let Some((cut, bytes)) = input.split_first() else { return };
     assert_eq!(read(pieces(*cut, bytes)), read(std::iter::once(bytes)), "in pieces");
+    // Few inputs begin as a packet does.
+    let packets = [&[MAGIC], bytes].concat();
+    assert_eq!(read(pieces(*cut, &packets)), read(std::iter::once(&packets[..])), "packets in pieces");
 }
 
 /// Returns the initial inputs.
@@ -42,5 +46,19 @@ pub fn seeds() -> Vec<Vec<u8>> {
         b"\x02set k 0 0 1001\r\nx",
         b"\x09flush_all 5 noreply\r\nstats items\r\nverbosity 1\r\nversion\r\nquit\r\n",
     ];
-    inputs.map(<[u8]>::to_vec).to_vec()
+    let packets = [
+        [packet(0x01, 8, b"k", b"value"), packet(0x0d, 0, b"k", b""), packet(0x0a, 0, b"", b"")],
+        [packet(0x05, 20, b"n", b""), packet(0x1d, 4, b"k", b""), packet(0x18, 4, b"", b"")],
+        [packet(0x21, 0, b"PLAIN", b"\0user\0pw"), packet(0x10, 0, b"items", b""), packet(0x07, 0, b"", b"")],
+        [packet(0x0e, 0, b"k", &[0; 1001]), packet(0x30, 1, b"k", b"v"), packet(0x04, 0, b"k", b"")],
+    ];
+    let binary = packets.map(|packets| [&[5], &packets.concat()[..]].concat());
+    inputs.map(<[u8]>::to_vec).into_iter().chain(binary).collect()
+}
+
+/// Returns a request of the binary protocol.
+fn packet(opcode: u8, extras_len: u8, key: &[u8], value: &[u8]) -> Vec<u8> {
+    let body = [&vec![1; extras_len.into()], key, value].concat();
+    let begin = [MAGIC, opcode, 0, key.len() as u8, extras_len, 0, 0, 0];
+    [&begin[..], &(body.len() as u32).to_be_bytes(), &[0; 12], &body].concat()
 }

@@ -1,8 +1,9 @@
 //! Authentication and permissions of memcached clients, with the users and rules of all front ends.
 //!
 //! If the default user needs a password, the first command must be a `set` of any key. Its value is
-//! `username password`, as in memcached's own authentication for the text protocol. Until then every other
-//! command is rejected. The gate checks each later request as the Redis command with the same effect.
+//! `username password`, as in memcached's own authentication for the text protocol. The binary protocol has
+//! SASL. Until then every other command is rejected. The gate checks each later request as the Redis command
+//! with the same effect.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,8 +11,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_kv::{Action, Operation};
 
+use super::form::{Code, Form};
 use super::reply::Shape;
-use super::request::{Mode, Request, refuse};
+use super::request::{Mode, Request, counts_until, refuse};
+use super::stats;
 use crate::access::{Access, Asked, KeyAccess, Login, LoginError, Session};
 use crate::connection::shared_state::Need;
 
@@ -46,6 +49,7 @@ impl Gate {
     /// Returns the dependence of a request on the shared state. `reads_stale`: all clients get stale reads.
     pub(super) fn need(&self, request: &Request, reads_stale: bool) -> Need {
         match request {
+            Request::LogIn { .. } => Need::Attempt,
             Request::One(..) if !self.is_admitted() => Need::Attempt,
             _ if !self.is_admitted() => Need::Nothing,
             Request::Fetch(fetch) if reads_stale && fetch.touch.is_none() => Need::UnlessIsolated,
@@ -56,28 +60,38 @@ impl Gate {
     }
 
     /// Returns the request if it is allowed, else the request that replies with the refusal.
-    pub(super) fn pass(&self, request: Request) -> Request {
+    pub(super) fn pass(&self, request: Request, form: Form) -> Request {
         if self.access.is_free(&self.session) {
             return request;
         }
         if !self.is_admitted() {
-            return log_in(request);
+            return log_in(request, form);
         }
         let checked = match &request {
-            Request::Say(_) | Request::Refuse(_) | Request::Close(_) | Request::Foreign(_) => Ok(()),
+            Request::Say(_) | Request::Refuse(_) | Request::Close(_) | Request::Http => Ok(()),
             Request::LogIn { .. } => Ok(()),
             Request::Fetch(fetch) => {
                 let command = if fetch.touch.is_some() { "getex" } else { "get" };
                 self.check(command, fetch.keys.iter())
             }
             Request::One(operation, _) => {
-                self.check(command(&operation.action), std::iter::once(&operation.key[..]))
+                let key = std::iter::once(&operation.key[..]);
+                let checked = self.check(command(&operation.action), key.clone());
+                checked.and_then(|()| {
+                    if counts_until(&operation.action) { self.check("expire", key) } else { Ok(()) }
+                })
             }
             Request::Flush { .. } => self.check("flushall", std::iter::empty()),
             Request::List(_) => self.check("keys", std::iter::empty()),
+            Request::Stats(name) if name == stats::RESET => {
+                self.check("config|resetstat", std::iter::empty())
+            }
             Request::Stats(_) => self.check("info", std::iter::empty()),
         };
-        checked.map_or_else(|why| Request::Refuse(format!("CLIENT_ERROR {why}").into()), |()| request)
+        checked.map_or_else(
+            |why| Request::Refuse(form.error(Code::Denied, format!("CLIENT_ERROR {why}"))),
+            |()| request,
+        )
     }
 
     fn check<'k>(
@@ -85,7 +99,8 @@ impl Gate {
         command: &'static str,
         keys: impl Iterator<Item = &'k [u8]> + Clone,
     ) -> Result<(), String> {
-        let asked = Asked::new(command, b"");
+        let (name, subcommand) = command.split_once('|').unwrap_or((command, ""));
+        let asked = Asked::new(name, subcommand.as_bytes());
         // No memcached command that maps to `set` returns the former value.
         let access = if command == "set" { KeyAccess::Write } else { asked.key_access(0) };
         let keys = keys.map(|key| (key, access));
@@ -93,17 +108,14 @@ impl Gate {
         self.access.check(&self.session, &asked, keys, client).map_err(|denied| denied.to_string())
     }
 
-    /// Authenticates the client: `who` is user and password with a blank between.
+    /// Authenticates the client.
     ///
     /// # Errors
     /// The client is not authenticated; the session stays as it was.
-    pub(super) async fn log_in(&mut self, who: &[u8]) -> Result<(), LoginError> {
-        let end = who.iter().position(|byte| *byte == b' ').unwrap_or(who.len());
-        let (user, password) = who.split_at(end);
-        let password = password.get(1..).unwrap_or_default().trim_ascii_end();
+    pub(super) async fn log_in(&mut self, user: Vec<u8>, password: Vec<u8>) -> Result<(), LoginError> {
         let login = Login {
-            user: user.to_vec(),
-            password: password.to_vec(),
+            user,
+            password,
             peer: self.peer.ip(),
             command: "set",
             client: format!("addr={} memcached", self.peer),
@@ -114,16 +126,24 @@ impl Gate {
 }
 
 /// Turns a request of a client that has not logged in into its log-in, or into a refusal.
-fn log_in(request: Request) -> Request {
+fn log_in(request: Request, form: Form) -> Request {
     match request {
         Request::One(
             Operation { action: Action::Set { value, .. }, .. },
             Shape::Stored { mode: Mode::Set, cas: false, noreply },
-        ) => Request::LogIn { who: value, noreply },
-        Request::Close(line) => Request::Close(line),
-        Request::Foreign(foreign) => Request::Foreign(foreign),
-        Request::Refuse(line) => Request::Refuse(line),
-        _ => refuse("CLIENT_ERROR unauthenticated"),
+        ) => {
+            let mut parts = value.splitn(2, |byte| *byte == b' ');
+            let user = parts.next().unwrap_or_default().to_vec();
+            let password = parts.next().unwrap_or_default().trim_ascii_end().to_vec();
+            Request::LogIn { user, password, noreply }
+        }
+        Request::LogIn { .. } | Request::Close(_) | Request::Http | Request::Refuse(_) => request,
+        // Clients ask for the version and for the mechanisms of SASL first.
+        Request::Say(_) if form != Form::Text => request,
+        _ => match form {
+            Form::Text => refuse("CLIENT_ERROR unauthenticated"),
+            Form::Binary(head) => Request::Close(head.error(Code::Denied)),
+        },
     }
 }
 
@@ -135,8 +155,8 @@ fn command(action: &Action) -> &'static str {
         Action::Fetch(_) if !action.writes() => "get",
         Action::ReadUntil(_) | Action::Fetch(_) => "getex",
         Action::Extend { .. } => "append",
-        Action::Count { down: false, .. } => "incrby",
-        Action::Count { down: true, .. } => "decrby",
+        Action::Count { down: false, .. } | Action::CountUntil { down: false, .. } => "incrby",
+        Action::Count { down: true, .. } | Action::CountUntil { down: true, .. } => "decrby",
         Action::Delete | Action::Invalidate(_) => "del",
         Action::Expire(..) => "expire",
         _ => "set",
@@ -144,9 +164,10 @@ fn command(action: &Action) -> &'static str {
 }
 
 /// Returns the reply to a failed log-in.
-pub(super) fn refusal(error: &LoginError) -> Bytes {
-    match error {
-        LoginError::Wrong => Bytes::from_static(b"CLIENT_ERROR authentication failure"),
-        other => format!("CLIENT_ERROR {other}").into(),
+pub(super) fn refusal(error: &LoginError, form: Form) -> Bytes {
+    match (error, form) {
+        (LoginError::Wrong, Form::Text) => Bytes::from_static(b"CLIENT_ERROR authentication failure"),
+        (LoginError::Wrong, Form::Binary(head)) => head.error(Code::Denied),
+        (other, _) => form.error(Code::Denied, format!("CLIENT_ERROR {other}")),
     }
 }

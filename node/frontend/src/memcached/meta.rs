@@ -1,6 +1,6 @@
 //! Parsing of the meta commands' lines: a command, a key, and flags of one letter each.
 //!
-//! Checks flags as memcached 1.6.18 does, with its texts. Rejects flags that need the last access of a key.
+//! Checks flags as memcached 1.6.18 does, with its texts.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use caskade_kv::{Action, ExpiryPolicy, Fetch, Fresh, Operation};
 
 use super::KEY_BYTES_MAX;
 use super::reply::{Echo, MetaReply, Shape};
-use super::request::{Line, Mode, Request, Store, StoreReply, refuse};
+use super::request::{Line, Mode, Request, Store, StoreReply, if_version, refuse};
 use super::text::{Asked, BAD_FORMAT, ERROR};
 use super::words::{client_flags, expiry, is_key, signed, unsigned, value_len};
 
@@ -28,6 +28,9 @@ struct Flags {
     binary: bool,
     value: bool,
     quiet: bool,
+    is_unnoted: bool,
+    /// The later one of T and N, which a created counter gets.
+    last_exptime: i64,
     exptime: Option<i64>,
     vivify: Option<i64>,
     recache: Option<i64>,
@@ -51,6 +54,8 @@ impl Flags {
             binary: false,
             value: false,
             quiet: false,
+            is_unnoted: false,
+            last_exptime: 0,
             exptime: None,
             vivify: None,
             recache: None,
@@ -85,7 +90,7 @@ impl Flags {
 
     fn take(&mut self, letter: u8, token: &[u8], word: Bytes) -> Result<(), &'static str> {
         let number = || unsigned(token);
-        let time = || signed(token).map(Some).ok_or(BAD_TOKEN);
+        let time = || signed(token).ok_or(BAD_TOKEN);
         match letter {
             b'b' => {
                 let key = STANDARD.decode(&self.key).ok().filter(|key| !key.is_empty());
@@ -94,9 +99,9 @@ impl Flags {
             }
             b'v' => self.value = true,
             b'q' => self.quiet = true,
-            b'T' => self.exptime = time()?,
-            b'N' => self.vivify = time()?,
-            b'R' => self.recache = time()?,
+            b'T' => self.last_exptime = *self.exptime.insert(time()?),
+            b'N' => self.last_exptime = *self.vivify.insert(time()?),
+            b'R' => self.recache = Some(time()?),
             b'I' => self.stale = true,
             b'C' => self.cas = Some(number().ok_or(BAD_TOKEN)?),
             b'F' => self.client_flags = client_flags(token).ok_or("")?,
@@ -112,7 +117,10 @@ impl Flags {
             b'f' => self.echoes.push(Echo::Flags),
             b's' => self.echoes.push(Echo::Size),
             b't' => self.echoes.push(Echo::Ttl),
-            b'h' | b'l' | b'u' | b'P' | b'L' => {}
+            b'h' => self.echoes.push(Echo::WasRead),
+            b'l' => self.echoes.push(Echo::Idle),
+            b'u' => self.is_unnoted = true,
+            b'P' | b'L' => {}
             _ => return Err(BAD_FLAG),
         }
         Ok(())
@@ -130,23 +138,8 @@ impl Flags {
     /// Returns the requested reply, with only those echoes that the command supports.
     fn reply(&self, known: &[u8]) -> MetaReply {
         let echoes = self.echoes.iter().filter(|echo| known.contains(&echo.letter())).cloned().collect();
-        let Self { binary, value, quiet, .. } = *self;
-        MetaReply { key: self.key.clone(), binary, value, quiet, marks: false, echoes }
-    }
-}
-
-/// Checks that no word from `first` on is one of the `refused` flags.
-///
-/// # Errors
-/// The text for the first refused flag.
-fn check_supported(asked: &Asked<'_>, first: usize, refused: &[u8]) -> Result<(), &'static str> {
-    let letters = asked.words.iter().skip(first).filter_map(|word| word.first());
-    match letters.copied().find(|letter| refused.contains(letter)) {
-        None => Ok(()),
-        Some(b'T') => Err("CLIENT_ERROR flag T of ma is not supported: use touch, or mg with T"),
-        Some(_) => {
-            Err("CLIENT_ERROR flags h and l are not supported: the last access of a key is not recorded")
-        }
+        let Self { binary, value, quiet, is_unnoted, .. } = *self;
+        MetaReply { key: self.key.clone(), binary, value, quiet, is_unnoted, marks: false, echoes }
     }
 }
 
@@ -167,7 +160,6 @@ pub(super) fn get(asked: &Asked<'_>) -> Request {
     let read = || {
         check_words(asked, "CLIENT_ERROR options flags are too long")?;
         let flags = Flags::read(asked, 2)?;
-        check_supported(asked, 2, b"hl")?;
         flags.check_opaque()?;
         Ok(flags)
     };
@@ -184,7 +176,7 @@ pub(super) fn get(asked: &Asked<'_>) -> Request {
             ExpiryPolicy::Clear | ExpiryPolicy::Keep => None,
         }),
     };
-    let reply = MetaReply { marks: true, ..flags.reply(b"Okcfst") };
+    let reply = MetaReply { marks: true, ..flags.reply(b"Okcfsthl") };
     let operation = Operation { key: flags.key, action: Action::Fetch(fetch) };
     Request::One(operation, Shape::MetaValue(Box::new(reply)))
 }
@@ -249,10 +241,7 @@ pub(super) fn delete(asked: &Asked<'_>) -> Request {
         true => Action::Invalidate(flags.exptime.map_or(ExpiryPolicy::Keep, expiry)),
         false => Action::Delete,
     };
-    let action = match flags.cas {
-        Some(version) => Action::IfVersion(version, Box::new(action)),
-        None => action,
-    };
+    let action = if_version(flags.cas, action);
     let reply = flags.reply(b"Ok");
     Request::One(Operation { key: flags.key, action }, Shape::MetaDeleted(Box::new(reply)))
 }
@@ -267,7 +256,6 @@ pub(super) fn count(asked: &Asked<'_>) -> Request {
             Some(b'D' | b'-') => true,
             Some(_) => return Err("CLIENT_ERROR invalid mode for ma M token"),
         };
-        check_supported(asked, 2, b"T")?;
         flags.check_opaque()?;
         Ok((flags, down))
     };
@@ -275,12 +263,14 @@ pub(super) fn count(asked: &Asked<'_>) -> Request {
         Ok(read) => read,
         Err(error) => return refuse(error),
     };
-    let fresh = flags.vivify.map(|exptime| (flags.initial, Fresh { user_flags: 0, expiry: expiry(exptime) }));
-    let action = Action::Count { delta: flags.delta, down, fresh };
-    let action = match flags.cas.filter(|cas| *cas != 0) {
-        Some(version) => Action::IfVersion(version, Box::new(action)),
-        None => action,
+    let delta = flags.delta;
+    let fresh =
+        flags.vivify.map(|_| (flags.initial, Fresh { user_flags: 0, expiry: expiry(flags.last_exptime) }));
+    let action = match flags.exptime {
+        Some(exptime) => Action::CountUntil { delta, down, fresh, expiry: expiry(exptime) },
+        None => Action::Count { delta, down, fresh },
     };
+    let action = if_version(flags.cas.filter(|cas| *cas != 0), action);
     let reply = flags.reply(b"Okct");
     Request::One(Operation { key: flags.key, action }, Shape::MetaNumber { down, reply: Box::new(reply) })
 }

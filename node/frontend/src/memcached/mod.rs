@@ -1,24 +1,27 @@
-//! The memcached front end: the text protocol with meta commands, pipelined, on the keyspace of the Redis
-//! clients.
+//! The memcached front end: the text protocol with meta commands and the binary one, pipelined, on the
+//! keyspace of the Redis clients.
 //!
 //! `protocol` is what `frontend::connection` needs of it to run one client, `parser` cuts bytes into requests
-//! (`text` and `meta`: command lines, `words`: their words), `reply` encodes outcomes. Specification:
-//! memcached's `protocol.txt`, else memcached 1.6.18.
+//! (`text` and `meta`: command lines, `words`: their words, `binary`: packets), `sequence` orders their
+//! operations, `reply` and `form` encode outcomes. Specification: memcached's `protocol.txt`, else memcached
+//! 1.6.18.
 //!
-//! Invariant: a failure is reported as an error, never as a miss.
-//!
-//! Rejects, with a `CLIENT_ERROR`, stale marks, win tokens and the time of the last access: records have no
-//! room for them. The cas value is the record's version; unlike in memcached, a new expiry alone changes it.
+//! Invariant: a failure is reported as an error, never as a miss. The cas value is the record's version;
+//! unlike in memcached, a new expiry alone changes it.
 
+mod binary;
+mod form;
 #[cfg(any(test, feature = "internals"))]
 pub mod fuzz;
 mod gate;
+mod last_reads;
 mod listing;
 mod meta;
 mod parser;
 mod protocol;
 mod reply;
 mod request;
+mod sequence;
 mod state;
 mod stats;
 #[cfg(test)]
@@ -30,5 +33,5 @@ pub use self::protocol::serve;
 
 /// Reply to `version`: the memcached release whose protocol this is, and Caskade's version.
 const VERSION: &str = concat!("1.6.18-caskade-", env!("CARGO_PKG_VERSION"));
-/// Longest key on a command line, bytes.
+/// Longest key of a request, bytes.
 const KEY_BYTES_MAX: usize = 250;

@@ -1,12 +1,14 @@
 //! Parser of client bytes into requests.
 //!
 //! Invariants: the parser remembers its position, so it looks at no byte twice, however the input is split.
-//! It keeps at most one line, or one value up to the limit. Rejects lines over their limit and memcached's
-//! binary protocol.
+//! It keeps at most one line, or one value up to the limit. As in memcached, the first byte of a connection
+//! decides between the text protocol and the binary one. Rejects lines over their limit.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use super::request::{Foreign, Line, Request, Store, refuse, refuse_unless};
+use super::binary::{HEADER_BYTES, Header, MAGIC};
+use super::form::Form;
+use super::request::{Line, Request, Store, refuse, refuse_unless};
 use super::text;
 
 /// Longest line, in bytes, except lines that name many keys.
@@ -19,14 +21,18 @@ const BAD_CHUNK: &str = "CLIENT_ERROR bad data chunk";
 const LONG_LINE: &str = "CLIENT_ERROR line too long";
 /// Longest value of a client that has not logged in, in bytes.
 const ANONYMOUS_VALUE_BYTES_MAX: usize = 16 * 1024;
-/// The first byte of every request of memcached's binary protocol; no command begins with it.
-const BINARY_MAGIC: u8 = 0x80;
 /// End of a value.
 const END: &[u8] = b"\r\n";
 
 /// State of the parser.
 #[derive(Debug)]
 enum State {
+    /// Waits for the first byte.
+    New,
+    /// Reads the header of a packet.
+    Header,
+    /// Reads the body of a packet.
+    Body(Header),
     /// Reads a line. Its first bytes, as many as this, contain no line end.
     Line(usize),
     /// Reads the value of a command: its length in bytes, including its end.
@@ -44,13 +50,22 @@ pub(super) struct Parser {
     trusted: bool,
     /// Whether it keeps the text of each request.
     pub(super) keeps_text: bool,
-    /// The line and the value of the last request, if they were kept.
-    pub(super) text: Option<(Bytes, Option<Bytes>)>,
+    /// The words and the value of the last request, if they were kept.
+    pub(super) text: Option<Vec<Bytes>>,
+    /// The form of the reply to the last request.
+    pub(super) form: Form,
 }
 
 impl Parser {
     pub(super) fn new(value_bytes_max: usize) -> Self {
-        Self { state: State::Line(0), value_bytes_max, trusted: true, keeps_text: false, text: None }
+        Self {
+            state: State::New,
+            value_bytes_max,
+            trusted: true,
+            keeps_text: false,
+            text: None,
+            form: Form::Text,
+        }
     }
 
     /// Sets whether the client has logged in or does not need to. Until then values have a smaller limit,
@@ -60,10 +75,34 @@ impl Parser {
     }
 
     /// Returns the next request; `None` until all of its bytes have arrived. After [`Request::Close`] or
-    /// [`Request::Foreign`] the caller must not call it again.
+    /// [`Request::Http`] the caller must not call it again.
     pub(super) fn next(&mut self, input: &mut BytesMut, now_ms: u64) -> Option<Request> {
         loop {
-            match std::mem::replace(&mut self.state, State::Line(0)) {
+            let between = if self.form == Form::Text { State::Line(0) } else { State::Header };
+            match std::mem::replace(&mut self.state, between) {
+                State::New => match input.first() {
+                    Some(&MAGIC) => self.state = State::Header,
+                    Some(_) => {}
+                    None => {
+                        self.state = State::New;
+                        return None;
+                    }
+                },
+                State::Header => {
+                    self.state = State::Header;
+                    if let Some(refusal) = self.header(input)? {
+                        return Some(refusal);
+                    }
+                }
+                State::Body(header) => {
+                    if input.len() < header.body_len {
+                        self.state = State::Body(header);
+                        return None;
+                    }
+                    let body = input.split_to(header.body_len).freeze();
+                    self.text = self.keeps_text.then(|| header.words(body.clone()));
+                    return Some(header.request(body, now_ms));
+                }
                 State::Swallow(left) => {
                     let here = left.min(input.len());
                     input.advance(here);
@@ -78,8 +117,8 @@ impl Parser {
                         return None;
                     }
                     let bytes = input.split_to(len).freeze();
-                    if let Some((_, value)) = &mut self.text {
-                        *value = Some(bytes.slice(..len - END.len()));
+                    if let Some(words) = &mut self.text {
+                        words.push(bytes.slice(..len - END.len()));
                     }
                     return Some(value(bytes, *store));
                 }
@@ -95,11 +134,23 @@ impl Parser {
         }
     }
 
+    /// Reads a header, if it has arrived. Returns the request that rejects its packet, if there is one.
+    fn header(&mut self, input: &mut BytesMut) -> Option<Option<Request>> {
+        let Some(header) = Header::read(input.first_chunk()?) else {
+            return Some(Some(Request::Close(Bytes::new())));
+        };
+        input.advance(HEADER_BYTES);
+        self.form = Form::Binary(header.head);
+        let refusal = header.refusal(self.value_bytes_max());
+        self.state = if refusal.is_some() { State::Swallow(header.body_len) } else { State::Body(header) };
+        Some(refusal)
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        self.value_bytes_max.min(if self.trusted { usize::MAX } else { ANONYMOUS_VALUE_BYTES_MAX })
+    }
+
     fn line(&mut self, input: &mut BytesMut, seen: usize, now_ms: u64) -> Option<Line> {
-        if input.first() == Some(&BINARY_MAGIC) {
-            input.clear();
-            return Some(Line::Whole(Request::Foreign(Foreign::Binary)));
-        }
         let found = memchr::memchr(b'\n', input.get(seen..).unwrap_or_default()).map(|at| seen + at);
         let len = found.unwrap_or(input.len());
         if len > LINE_BYTES_MAX && len > line_bytes_max(input) {
@@ -115,17 +166,19 @@ impl Parser {
         if line.last() == Some(&b'\r') {
             line.truncate(line.len() - 1);
         }
-        self.text = self.keeps_text.then(|| (line.clone(), None));
-        let bytes_max = if self.trusted { usize::MAX } else { ANONYMOUS_VALUE_BYTES_MAX };
-        Some(text::read(&line, now_ms, self.value_bytes_max.min(bytes_max)))
+        let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+        self.text = self.keeps_text.then(|| words.map(|word| line.slice_ref(word)).collect());
+        Some(text::read(&line, now_ms, self.value_bytes_max()))
     }
 
     /// Returns how many more bytes the caller should reserve: at most as many as have arrived, because memory
     /// must follow the bytes sent, not the length announced.
     pub(super) fn wanted(&self, input: &BytesMut) -> usize {
         match &self.state {
-            State::Value(len, _) => len.saturating_sub(input.len()).min(input.len()),
-            State::Line(_) | State::Swallow(_) => 0,
+            State::Value(len, _) | State::Body(Header { body_len: len, .. }) => {
+                len.saturating_sub(input.len()).min(input.len())
+            }
+            State::New | State::Header | State::Line(_) | State::Swallow(_) => 0,
         }
     }
 }
@@ -205,8 +258,8 @@ mod tests {
     }
 
     #[test]
-    fn other_protocols_end_the_connection() {
-        let http = Request::Foreign(Foreign::Http);
+    fn http_ends_the_connection() {
+        let http = Request::Http;
         for line in ["GET / HTTP/1.1", "PUT /a HTTP/1.0", "post x", "HOST: node", "POST"] {
             let text = format!("mn\r\n{line}\r\nset k 0 0 1\r\nx\r\n");
             assert_eq!(
@@ -216,11 +269,6 @@ mod tests {
             );
         }
         assert!(matches!(all(&[b"get post host: HTTP/1.1\r\n"])[..], [Request::Fetch(_)]));
-        assert_eq!(
-            all(&[b"\x80\x0b"]),
-            [Request::Foreign(Foreign::Binary)],
-            "before a line or a header is complete"
-        );
         assert!(
             matches!(all(&[b"set k 0 0 2\r\n\x80\x80\r\n"])[..], [Request::One(..)]),
             "a value may contain the byte"

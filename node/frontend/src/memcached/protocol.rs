@@ -8,19 +8,21 @@ use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use caskade_base::databases::DirectoryUser;
-use caskade_base::exchange::Ticket;
 use caskade_base::pool::weight_of;
-use caskade_kv::{Action, Answer, Failure, Operation, Recache};
+use caskade_data::behind_failure;
+use caskade_kv::{Action, Failure, Operation, Recache};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use super::form::Code;
 use super::gate::{Gate, refusal};
 use super::parser::Parser;
-use super::reply::{Echo, Shape, Writer, failure_text};
-use super::request::{Fetch, Foreign, Request};
+use super::reply::{Shape, Writer};
+use super::request::{Fetch, Request, counts_until};
+use super::sequence::{Sequence, Started, bytes_of, weight_of_operation};
 use super::state::{ServerState, flush};
 use super::{listing, stats};
-use crate::connection::order::{KeyHash, following, of_only_step};
+use crate::connection::order::of_only_step;
 use crate::connection::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
 use crate::connection::protocol::{Accepted, ClientProtocol, Halt};
 use crate::connection::server;
@@ -33,6 +35,8 @@ use crate::node::Node;
 
 /// Length of a short key in a retrieval, by which the number of its keys is estimated.
 const SHORT_KEY_BYTES: usize = 8;
+/// Reason why a cluster under version 6 of the peer protocol cannot count and set the expiry in one step.
+const NOT_UPGRADED: &str = "the flag T of ma needs a newer release on some nodes; upgrade all nodes";
 
 type Pipeline = crate::connection::pipeline::Pipeline<Waiting>;
 
@@ -60,6 +64,7 @@ pub(super) struct Memcached {
     /// The failure of the next operation, which has waited too long for such a change, or for the users.
     unready: Option<Failure>,
     parser: Parser,
+    sequence: Sequence,
     /// A retrieval with keys that are still to be read.
     fetch: Option<Fetch>,
     /// The next request, parsed and not started yet.
@@ -77,9 +82,9 @@ pub(super) struct Memcached {
 
 /// Source of a pending reply.
 pub(super) enum Waiting {
-    /// An operation, and its weight.
-    One(Ticket, Shape, u64),
-    /// A complete line.
+    /// An operation.
+    One(Started),
+    /// A complete line or packet.
     Line(Bytes),
     /// The end of a retrieval.
     End,
@@ -88,14 +93,14 @@ pub(super) enum Waiting {
 impl PendingReply for Waiting {
     fn is_settled(&mut self) -> bool {
         match self {
-            Self::One(ticket, ..) => settle(ticket),
+            Self::One(started) => settle(&mut started.ticket),
             Self::Line(_) | Self::End => true,
         }
     }
 
     fn poll_settled(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match self {
-            Self::One(ticket, ..) => poll_settled(ticket, cx),
+            Self::One(started) => poll_settled(&mut started.ticket, cx),
             Self::Line(_) | Self::End => Poll::Ready(()),
         }
     }
@@ -132,6 +137,7 @@ impl ClientProtocol for Memcached {
             unready: None,
             gate: Gate::new(&server.front_end.security.access, accepted.peer),
             parser: Parser::new(server.front_end.limits.value_bytes_max),
+            sequence: Sequence::default(),
             server,
             fetch: None,
             next: None,
@@ -151,8 +157,21 @@ impl ClientProtocol for Memcached {
         self.gate.is_admitted()
     }
 
+    fn orders_by_key(&self) -> bool {
+        false
+    }
+
+    fn has_failed_write(&self) -> bool {
+        self.sequence.order.is_broken
+    }
+
     fn forget_failures(&mut self) {
+        (self.sequence.order.is_broken, self.sequence.order.has_waited) = (false, false);
         self.state_check.forget_failure();
+    }
+
+    fn end(&mut self, halt: Halt) -> Halt {
+        self.sequence.order.end_starts(&self.server.sequencer, &self.server.front_end.limits, halt)
     }
 
     fn wanted(&self, input: &BytesMut) -> usize {
@@ -168,6 +187,7 @@ impl ClientProtocol for Memcached {
             self.is_unchecked = self.next.is_some();
             self.unreserved = self.next_weight();
         }
+        self.sequence.order.unparsed_bytes = input.len();
         self.fetch.is_some() || self.next.is_some()
     }
 
@@ -187,7 +207,7 @@ impl ClientProtocol for Memcached {
                 return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
             }
             Some(Request::One(operation, shape))
-                if must_wait(pipeline, &operation.key, operation.action.writes(), shows_version(shape)) =>
+                if !self.sequence.admits(&operation.action, shape.shows_version(), pipeline.is_empty()) =>
             {
                 return ControlFlow::Break(Halt::MustWait);
             }
@@ -206,10 +226,8 @@ impl ClientProtocol for Memcached {
                 self.add_line(line, pipeline);
                 pipeline.closing = true;
             }
-            Request::Foreign(foreign) => {
-                if foreign == Foreign::Http {
-                    self.server.front_end.stats.http_request(Self::NAME, self.gate.peer());
-                }
+            Request::Http => {
+                self.server.front_end.stats.http_request(Self::NAME, self.gate.peer());
                 pipeline.closing = true;
                 return ControlFlow::Continue(());
             }
@@ -230,42 +248,35 @@ impl ClientProtocol for Memcached {
         }
         self.user.leave();
         pipeline.tally.commands += 1;
+        let form = self.parser.form;
         match self.next.take() {
             Some(Request::Flush { delay_s, noreply }) => {
-                self.server.front_end.stats.count_for_memcached("cmd_flush");
-                let done = if delay_s > 0 {
-                    self.server.flush_later(delay_s);
-                    Ok(0)
-                } else {
-                    // Boxed, or every connection would hold the memory of a walk.
-                    Box::pin(flush(self.server.node.as_ref())).await
-                };
-                let line = match done {
-                    Ok(_) => "OK".to_owned(),
+                let line = match self.flush(delay_s).await {
+                    Ok(()) => form.done("OK", b""),
                     Err(failure) => {
                         pipeline.tally.errors += 1;
-                        tracing::warn!(%failure, "flush_all removed only a part of the keys");
-                        failure_text(&failure, true)
+                        form.failure(&failure, true)
                     }
                 };
-                self.add_line(if noreply { Bytes::new() } else { line.into() }, pipeline);
+                self.add_line(if noreply { Bytes::new() } else { line }, pipeline);
             }
-            Some(Request::LogIn { who, noreply }) => {
-                let line = match self.gate.log_in(&who).await {
-                    Ok(()) => Bytes::from_static(b"STORED"),
+            Some(Request::LogIn { user, password, noreply }) => {
+                let line = match self.gate.log_in(user, password).await {
+                    Ok(()) => form.done("STORED", b"Authenticated"),
                     Err(error) => {
                         pipeline.tally.errors += 1;
-                        refusal(&error)
+                        refusal(&error, form)
                     }
                 };
                 self.add_line(if noreply { Bytes::new() } else { line }, pipeline);
             }
             Some(Request::Stats(name)) => {
                 self.server.front_end.stats.add(&mut pipeline.tally);
-                pipeline.output.extend(Box::pin(stats::text(&self.server, &name)).await);
+                let reply = Box::pin(stats::reply(&self.server, &name, form)).await;
+                self.write_line(&reply, pipeline);
             }
-            Some(Request::List(cursor)) => {
-                match Box::pin(listing::page(&self.server.plane, &self.server.directory.present(), cursor))
+            Some(Request::List(walk)) => {
+                match Box::pin(listing::page(&self.server.plane, &self.server.directory.present(), walk))
                     .await
                 {
                     Ok((lines, next)) => {
@@ -278,7 +289,7 @@ impl ClientProtocol for Memcached {
                     }
                     Err(failure) => {
                         pipeline.tally.errors += 1;
-                        self.write_line(failure_text(&failure, false).as_bytes(), pipeline);
+                        self.write_line(&form.failure(&failure, false), pipeline);
                     }
                 }
             }
@@ -288,27 +299,30 @@ impl ClientProtocol for Memcached {
 
     fn encode(&mut self, pending: Pending<Waiting>, pipeline: &mut Pipeline) {
         match pending.reply {
-            Waiting::One(ticket, shape, _) => self.write_answer(answer_of(ticket), &shape, pipeline),
+            Waiting::One(mut started) => match started.win(&self.server, &mut self.sequence) {
+                true => pipeline.put_back(pending.since, Waiting::One(started)),
+                false => self.write_answer(started, pipeline),
+            },
             Waiting::Line(line) => self.write_line(&line, pipeline),
             Waiting::End => self.write_end(pipeline),
         }
     }
 
     fn refuse(&mut self, error: &str, pipeline: &mut Pipeline) {
-        self.add_line(format!("SERVER_ERROR {error}").into(), pipeline);
+        self.add_line(self.parser.form.error(Code::NoMemory, format!("SERVER_ERROR {error}")), pipeline);
         pipeline.closing = true;
     }
 
     fn bytes(&self, pipeline: &Pipeline) -> usize {
         let next = match &self.next {
-            Some(Request::One(operation, _)) => operation.key.len() + operation.action.bytes() as usize,
+            Some(Request::One(operation, _)) => bytes_of(operation),
             _ => 0,
         };
         next + self.waiting_bytes(pipeline)
     }
 
     fn weight(&self, pipeline: &Pipeline) -> u64 {
-        let of_reply = |reply: &Waiting| if let Waiting::One(_, _, weight) = reply { *weight } else { 0 };
+        let of_reply = |reply: &Waiting| if let Waiting::One(started) = reply { started.weight } else { 0 };
         pipeline.replies().map(of_reply).sum::<u64>()
             + if self.unreserved == 0 { self.next_weight() } else { 0 }
     }
@@ -337,9 +351,10 @@ impl Memcached {
         if self.state_check.holds(node, pipeline.read_at, need) {
             return false;
         }
-        (self.next, self.is_unchecked) = (self.next.take().map(|request| self.gate.pass(request)), false);
-        if let Some((line, value)) = self.parser.text.take() {
-            self.show_to_monitors(&line, value.as_deref());
+        self.next = self.next.take().map(|request| self.gate.pass(request, self.parser.form));
+        self.is_unchecked = false;
+        if let Some(words) = self.parser.text.take() {
+            self.show_to_monitors(&words);
         }
         true
     }
@@ -352,8 +367,28 @@ impl Memcached {
         match self.next {
             // The reply of an operation depends on its form.
             Some(Request::One(..)) => self.unready = Some(failure),
-            _ => self.next = Some(Request::Refuse(failure_text(&failure, false).into())),
+            _ => self.next = Some(Request::Refuse(self.parser.form.failure(&failure, false))),
         }
+    }
+
+    /// Removes all keys, now or after a delay.
+    ///
+    /// # Errors
+    /// A write before it has failed, or only a part of the keys is removed.
+    async fn flush(&self, delay_s: u64) -> Result<(), Failure> {
+        if self.sequence.order.is_broken {
+            return Err(behind_failure());
+        }
+        self.server.front_end.stats.count_for_memcached("cmd_flush");
+        if delay_s > 0 {
+            self.server.flush_later(delay_s);
+            return Ok(());
+        }
+        // Boxed, or every connection would hold the memory of a walk.
+        let flushed = Box::pin(flush(self.server.node.as_ref())).await;
+        flushed
+            .map(drop)
+            .inspect_err(|failure| tracing::warn!(%failure, "flush_all removed only a part of the keys"))
     }
 
     /// Returns the memory that the next request will need.
@@ -378,43 +413,48 @@ impl Memcached {
         self.has_operation() && self.unready.is_none() && !self.database.enter(&self.user)
     }
 
-    /// Starts an operation on the stored key of its key.
-    fn submit_stored(&mut self, mut operation: Operation, follows: bool) -> Ticket {
+    /// Gives an operation the stored key and version of its own.
+    ///
+    /// # Errors
+    /// The operation must not start.
+    fn prepare(&mut self, operation: &mut Operation) -> Result<(), Failure> {
+        if let Some(failure) = self.unready.take() {
+            // The requests behind a write must not overtake it, even if the node is ready for them.
+            self.sequence.note_failure(operation.action.writes());
+            return Err(failure);
+        }
+        if counts_until(&operation.action) && !self.server.plane.state().uses_protocol_7() {
+            return Err(Failure::Refused(NOT_UPGRADED.to_owned()));
+        }
         if let Action::IfVersion(version, _) | Action::Recache(Recache { version, .. }) =
             &mut operation.action
         {
-            *version = stored_version(*version, self.database.version_offset());
+            let seen = self.server.last_reads.version(&operation.key, *version);
+            *version = stored_version(seen, self.database.version_offset());
         }
         let namespace = self.database.namespace();
         let checked = match self.database.is_plain() {
             true => namespace.check(&operation.key),
             false => namespace.stored_key(&operation.key).map(|stored| operation.key = stored),
         };
-        match self.unready.take().or_else(|| checked.err().map(|error| Failure::Refused(error.to_string()))) {
-            Some(failure) => Ticket::Ready(Err(failure)),
-            None => self.server.plane.submit(if follows { following(operation) } else { operation }),
-        }
+        checked.map_err(|error| Failure::Refused(error.to_string()))?;
+        self.sequence.refusal(&self.server, &operation.key).map_or(Ok(()), Err)
     }
 
-    /// Shows the next request, which has this text, unless it is rejected or has a password.
-    fn show_to_monitors(&self, line: &[u8], value: Option<&[u8]>) {
+    /// Shows the next request, which has these words, unless it is rejected or has a password.
+    fn show_to_monitors(&self, words: &[Bytes]) {
         let Some(request) = &self.next else { return };
-        if matches!(
-            request,
-            Request::LogIn { .. } | Request::Refuse(_) | Request::Close(_) | Request::Foreign(_)
-        ) {
+        if matches!(request, Request::LogIn { .. } | Request::Refuse(_) | Request::Close(_) | Request::Http) {
             return;
         }
-        let words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-        let args = std::iter::once(Self::NAME.as_bytes()).chain(words).chain(value);
+        let args = std::iter::once(Self::NAME.as_bytes()).chain(words.iter().map(|word| &word[..]));
         monitor::record(self.server.plane.monitors(), monitor::line(0, self.gate.peer(), args));
     }
 
     /// Starts the read of the retrieval's next key.
     fn fetch_next(&mut self, pipeline: &mut Pipeline) -> ControlFlow<Halt> {
         let Some(fetch) = &mut self.fetch else { return ControlFlow::Continue(()) };
-        let (writes, cas) = (fetch.touch.is_some(), fetch.cas);
-        let Some(key) = fetch.keys.first() else {
+        if fetch.keys.first().is_none() {
             self.fetch = None;
             if pipeline.is_empty() {
                 pipeline.answered += 1;
@@ -423,8 +463,8 @@ impl Memcached {
                 pipeline.push(0, 1, Waiting::End);
             }
             return ControlFlow::Continue(());
-        };
-        if must_wait(pipeline, key, writes, cas) {
+        }
+        if !self.sequence.admits(&fetch.action(), fetch.cas, pipeline.is_empty()) {
             return ControlFlow::Break(Halt::MustWait);
         }
         if let Some(key) = fetch.keys.next() {
@@ -435,32 +475,30 @@ impl Memcached {
     }
 
     /// Starts an operation. Writes its reply if it is complete and the next one; otherwise queues it.
-    fn submit(&mut self, operation: Operation, shape: Shape, pipeline: &mut Pipeline) {
+    fn submit(&mut self, mut operation: Operation, shape: Shape, pipeline: &mut Pipeline) {
         let counter = match &operation.action {
             Action::Delete => &mut pipeline.tally.deletes,
             action if action.writes() && shape.writes() => &mut pipeline.tally.sets,
             _ => &mut pipeline.tally.gets,
         };
         *counter += 1;
-        let follows = !operation.action.writes() && pipeline.bars(&operation.key, false);
-        let (key, writes) = (KeyHash::of(&operation.key), follows || operation.action.writes());
-        let weight = weight_of_operation(&operation);
-        let mut ticket = self.submit_stored(operation, follows);
-        if pipeline.is_empty() && settle(&mut ticket) {
-            pipeline.answered += 1;
-            return self.write_answer(answer_of(ticket), &shape, pipeline);
-        }
-        // A completed operation blocks no other, so it needs no claim.
-        let mut claims = 0;
-        if let Ticket::Waiting { ordered, .. } = &ticket {
-            pipeline.claims.push(key, writes, *ordered);
-            claims = 1;
-        }
+        let is_pipelined = !pipeline.is_empty()
+            || self.sequence.order.unparsed_bytes > 0
+            || self.fetch.as_ref().is_some_and(|fetch| fetch.keys.bytes() > 0);
+        let mut started = match self.prepare(&mut operation) {
+            Ok(()) => self.sequence.start(&self.server, (operation, shape), is_pipelined),
+            Err(failure) => Started::refused(failure, shape),
+        };
         if pipeline.is_empty() {
+            if settle(&mut started.ticket) && !started.win(&self.server, &mut self.sequence) {
+                pipeline.answered += 1;
+                return self.write_answer(started, pipeline);
+            }
             self.waiting_bytes = 0;
         }
-        self.waiting_bytes += ticket.bytes();
-        pipeline.push(claims, 1, Waiting::One(ticket, shape, weight));
+        self.sequence.note(&started);
+        self.waiting_bytes += started.ticket.bytes();
+        pipeline.push(0, 1, Waiting::One(started));
     }
 
     fn add_line(&mut self, line: Bytes, pipeline: &mut Pipeline) {
@@ -472,8 +510,10 @@ impl Memcached {
         }
     }
 
-    fn write_answer(&mut self, answer: Answer, shape: &Shape, pipeline: &mut Pipeline) {
-        let mut answer = of_only_step(answer);
+    fn write_answer(&mut self, started: Started, pipeline: &mut Pipeline) {
+        self.sequence.note(&started);
+        let shape = &started.shape;
+        let mut answer = of_only_step(answer_of(started.ticket));
         if let (offset @ 1.., Ok(outcome)) = (self.database.version_offset(), &mut answer) {
             outcome.renumber(&|version| version.wrapping_add(offset));
         }
@@ -488,9 +528,7 @@ impl Memcached {
     }
 
     fn write_line(&self, line: &[u8], pipeline: &mut Pipeline) {
-        if !line.is_empty() {
-            self.writer(pipeline).line(line);
-        }
+        self.writer(pipeline).whole(line, self.parser.form);
     }
 
     fn write_end(&mut self, pipeline: &mut Pipeline) {
@@ -500,28 +538,14 @@ impl Memcached {
         }
     }
 
-    fn writer<'a>(&self, pipeline: &'a mut Pipeline) -> Writer<'a> {
+    fn writer<'a>(&'a self, pipeline: &'a mut Pipeline) -> Writer<'a> {
         let now_ms = self.server.plane.cluster_ms();
         Writer {
             out: &mut pipeline.output,
             tally: &mut pipeline.tally,
+            last_reads: &self.server.last_reads,
             now_ms,
             correction: self.server.plane.correction(),
         }
     }
-}
-
-fn weight_of_operation(operation: &Operation) -> u64 {
-    weight_of(1, 0, operation.key.len() + operation.action.bytes() as usize)
-}
-
-/// Returns whether an operation has to wait for one in flight. A read that does not show the version may
-/// follow writes that have their place.
-fn must_wait(pipeline: &Pipeline, key: &[u8], writes: bool, shows_version: bool) -> bool {
-    pipeline.bars(key, writes) && (writes || shows_version || pipeline.bars(key, true))
-}
-
-/// Returns whether the reply to a read may show the version of its record.
-fn shows_version(shape: &Shape) -> bool {
-    !matches!(shape, Shape::MetaValue(reply) if !reply.echoes.contains(&Echo::Cas))
 }

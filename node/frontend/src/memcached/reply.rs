@@ -11,6 +11,8 @@ use caskade_kv::{
     ActionError, Answer, CLIENT_FLAGS, Entry, Failure, Meta, Outcome, STALE, WIN_SENT, WON, is_head,
 };
 
+use super::form::{Code, Form, Head};
+use super::last_reads::LastReads;
 use super::request::Mode;
 use crate::stats::Tally;
 
@@ -44,6 +46,8 @@ pub(super) enum Shape {
     MetaNumber { down: bool, reply: Box<MetaReply> },
     /// Reply to `me`, with the key as the client wrote it.
     MetaDebug(Bytes),
+    /// The packet with the content of this reply of the text protocol.
+    Binary(Head, Box<Shape>),
 }
 
 /// Parts of the reply that a meta command requests.
@@ -56,6 +60,8 @@ pub(super) struct MetaReply {
     pub(super) value: bool,
     /// Whether the expected result gets no reply (flag `q`).
     pub(super) quiet: bool,
+    /// Whether the read does not count as the last one (flag `u`).
+    pub(super) is_unnoted: bool,
     /// Whether the reply shows if the value is stale, and who recaches it.
     pub(super) marks: bool,
     pub(super) echoes: Vec<Echo>,
@@ -71,6 +77,10 @@ pub(super) enum Echo {
     Flags,
     Size,
     Ttl,
+    /// Whether the record was read before.
+    WasRead,
+    /// The seconds since then.
+    Idle,
 }
 
 impl Echo {
@@ -82,13 +92,15 @@ impl Echo {
             Self::Flags => b'f',
             Self::Size => b's',
             Self::Ttl => b't',
+            Self::WasRead => b'h',
+            Self::Idle => b'l',
         }
     }
 }
 
 /// Result of a write or a delete, with its words in the text protocol and in meta commands.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Status {
+pub(super) enum Status {
     Done,
     NotStored,
     Exists,
@@ -119,6 +131,7 @@ impl Status {
 pub(super) struct Writer<'a> {
     pub(super) out: &'a mut Vec<u8>,
     pub(super) tally: &'a mut Tally,
+    pub(super) last_reads: &'a LastReads,
     pub(super) now_ms: u64,
     pub(super) correction: caskade_kv::Correction,
 }
@@ -130,7 +143,7 @@ impl Writer<'_> {
             // To a client that only knows strings, a collection is a miss. Writes that need its value fail.
             Ok(Outcome::Meta(Some(meta))) if is_head(meta.user_flags) => Outcome::Meta(None),
             Err(Failure::Action(ActionError::WrongType))
-                if matches!(shape, Shape::Value { .. } | Shape::MetaValue(_)) =>
+                if matches!(shape.as_text(), Shape::Value { .. } | Shape::MetaValue(_)) =>
             {
                 Outcome::Entry(None)
             }
@@ -160,16 +173,29 @@ impl Writer<'_> {
             },
             Shape::MetaNumber { reply, .. } => self.meta_number(outcome, reply),
             Shape::MetaDebug(key) => self.meta_debug(outcome, key),
+            Shape::Binary(head, text) => {
+                if let (Shape::Value { .. }, Outcome::Entry(entry)) = (&**text, &outcome) {
+                    self.count_read(entry.is_some());
+                }
+                head.write_outcome(outcome, text, self.out)
+            }
         };
         if !fits {
             tracing::error!(?shape, "the outcome of an operation is of another kind than its reply");
             self.tally.errors += 1;
-            self.line(
-                b"SERVER_ERROR the node's answer does not fit the command; please report it with the \
-                        node's log",
-            );
+            let line = "SERVER_ERROR the node's answer does not fit the command; please report it with the \
+                        node's log";
+            self.whole(&shape.form().error(Code::Internal, line.to_owned()), shape.form());
         }
         !fits
+    }
+
+    /// Writes a reply of this form, unless it is empty.
+    pub(super) fn whole(&mut self, reply: &[u8], form: Form) {
+        self.out.extend_from_slice(reply);
+        if form == Form::Text && !reply.is_empty() {
+            self.end();
+        }
     }
 
     /// Writes a line and its end.
@@ -192,8 +218,7 @@ impl Writer<'_> {
         if shape.noreply() {
             return;
         }
-        let text = failure_text(failure, shape.writes());
-        self.line(text.as_bytes());
+        self.whole(&shape.form().failure(failure, shape.writes()), shape.form());
     }
 
     fn count_read(&mut self, found: bool) {
@@ -313,6 +338,10 @@ impl Writer<'_> {
 
     /// Writes the returned flags and the end of the line. Without `meta` only those that need no record.
     fn echoes(&mut self, reply: &MetaReply, meta: Option<&Meta>) {
+        let asks = reply.echoes.iter().any(|echo| matches!(echo, Echo::WasRead | Echo::Idle));
+        let idle_s = meta.filter(|_| asks).and_then(|meta| {
+            self.last_reads.idle_s((&reply.key, meta.version), self.now_ms, !reply.is_unnoted)
+        });
         for echo in &reply.echoes {
             match (echo, meta) {
                 (Echo::Opaque(word), _) => {
@@ -320,11 +349,16 @@ impl Writer<'_> {
                     self.out.extend_from_slice(word);
                 }
                 (Echo::Key, _) => self.key(reply),
+                (Echo::Cas, Some(meta)) if asks => {
+                    self.flag(b'c', self.last_reads.token(&reply.key, meta.version))
+                }
                 (Echo::Cas, Some(meta)) => self.flag(b'c', meta.version),
                 (Echo::Flags, Some(meta)) => self.flag(b'f', meta.user_flags & CLIENT_FLAGS),
                 (Echo::Size, Some(meta)) => self.flag(b's', meta.value_len.into()),
                 (Echo::Ttl, Some(meta)) if meta.expiry_ms == 0 => self.out.extend_from_slice(b" t-1"),
                 (Echo::Ttl, Some(meta)) => self.flag(b't', seconds_left(meta)),
+                (Echo::WasRead, Some(_)) => self.flag(b'h', idle_s.is_some().into()),
+                (Echo::Idle, Some(_)) => self.flag(b'l', idle_s.unwrap_or(0)),
                 (_, None) => {}
             }
         }
@@ -383,9 +417,37 @@ impl Writer<'_> {
 }
 
 impl Shape {
+    /// Returns the reply of the text protocol with the same content.
+    fn as_text(&self) -> &Self {
+        if let Self::Binary(_, text) = self { text } else { self }
+    }
+
+    fn form(&self) -> Form {
+        if let Self::Binary(head, _) = self { Form::Binary(*head) } else { Form::Text }
+    }
+
+    /// Returns whether the reply may show the version of a record. A quiet write replies only if it fails.
+    pub(super) fn shows_version(&self) -> bool {
+        match self {
+            Self::Value { cas, .. } => *cas,
+            Self::Stored { .. } | Self::Deleted { .. } | Self::Touched { .. } | Self::Number { .. } => false,
+            Self::MetaDeleted(_) => false,
+            Self::MetaValue(reply) => reply.echoes.contains(&Echo::Cas),
+            Self::MetaStored { reply, .. } | Self::MetaNumber { reply, .. } => {
+                !reply.quiet && reply.echoes.contains(&Echo::Cas)
+            }
+            Self::MetaDebug(_) => true,
+            Self::Binary(head, text) => match **text {
+                Self::Value { .. } => true,
+                Self::Deleted { .. } => false,
+                _ => !head.is_quiet,
+            },
+        }
+    }
+
     /// Returns the name of the counter in `stats` for this outcome, if it has one.
     pub(super) fn counter(&self, outcome: &Outcome) -> Option<&'static str> {
-        let (hits, misses) = match self {
+        let (hits, misses) = match self.as_text() {
             Self::Deleted { .. } | Self::MetaDeleted(_) => ("delete_hits", "delete_misses"),
             Self::Touched { .. } => ("touch_hits", "touch_misses"),
             Self::Number { down: true, .. } | Self::MetaNumber { down: true, .. } => {
@@ -417,12 +479,12 @@ impl Shape {
 
     /// Returns whether this is the reply to a command that writes.
     pub(super) fn writes(&self) -> bool {
-        !matches!(self, Self::Value { .. } | Self::MetaValue(_) | Self::MetaDebug(_))
+        !matches!(self.as_text(), Self::Value { .. } | Self::MetaValue(_) | Self::MetaDebug(_))
     }
 }
 
 /// Returns the status of a store, and the version of the stored record.
-fn stored(outcome: Outcome, mode: Mode, cas: bool) -> Option<(Status, u64)> {
+pub(super) fn stored(outcome: Outcome, mode: Mode, cas: bool) -> Option<(Status, u64)> {
     let extends = matches!(mode, Mode::Append | Mode::Prepend);
     match outcome {
         Outcome::Wrote { version, .. } | Outcome::Set { version: Some(version), .. } => {
@@ -437,7 +499,7 @@ fn stored(outcome: Outcome, mode: Mode, cas: bool) -> Option<(Status, u64)> {
 }
 
 /// Returns the status of a delete or a touch.
-fn changed(outcome: Outcome) -> Option<Status> {
+pub(super) fn changed(outcome: Outcome) -> Option<Status> {
     match outcome {
         Outcome::Changed(true) | Outcome::Entry(Some(_)) => Some(Status::Done),
         Outcome::Changed(false) | Outcome::Entry(None) | Outcome::Absent => Some(Status::NotFound),

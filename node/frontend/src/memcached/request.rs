@@ -3,15 +3,17 @@
 use bytes::Bytes;
 use caskade_kv::{Action, Condition, ExpiryPolicy, Operation, Recache};
 
+use super::form::Head;
+use super::listing::Walk;
 use super::reply::{MetaReply, Shape};
 use super::words::Keys;
 
 /// One request, with the form of its reply. The connection decides when and in which order it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
-    /// Replies with this line, without access to keys. Empty: no reply.
+    /// Replies with this line or packet, without access to keys. Empty: no reply.
     Say(Bytes),
-    /// Rejects a line that is wrong or not allowed, with this line. Empty: no reply.
+    /// Rejects a request that is wrong or not allowed, with this line or packet. Empty: no reply.
     Refuse(Bytes),
     /// Reads several keys.
     Fetch(Fetch),
@@ -26,36 +28,27 @@ pub(super) enum Request {
     },
     /// Logs in.
     LogIn {
-        /// User and password, with a blank between.
-        who: Bytes,
+        user: Vec<u8>,
+        password: Vec<u8>,
         /// Whether the client wants no reply.
         noreply: bool,
     },
-    /// Reports the figures of this name, or the general ones if it is empty.
+    /// Reports the figures of this name, or the general ones if it is empty. `reset` clears them.
     Stats(Bytes),
-    /// Lists the keys from this cursor of the keyspace on.
-    List(u64),
-    /// Writes this line, if it is not empty, and closes the connection.
+    /// Lists keys.
+    List(Walk),
+    /// Writes this line or packet, if it is not empty, and closes the connection.
     Close(Bytes),
-    /// Closes the connection without a reply: the client uses another protocol.
-    Foreign(Foreign),
+    /// Closes the connection without a reply: no part of an HTTP request's body may run as commands.
+    Http,
 }
 
 impl Request {
     /// Returns whether this is the last request of its connection.
     #[cfg(any(test, feature = "internals"))]
     pub(super) fn is_last(&self) -> bool {
-        matches!(self, Self::Close(_) | Self::Foreign(_))
+        matches!(self, Self::Close(_) | Self::Http)
     }
-}
-
-/// A protocol that this port does not serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Foreign {
-    /// HTTP: no part of the request's body may be executed as commands.
-    Http,
-    /// memcached's binary protocol.
-    Binary,
 }
 
 /// `get`, `gets`, `gat` and `gats`.
@@ -100,6 +93,8 @@ pub(super) enum StoreReply {
     Text { noreply: bool },
     /// The reply of a meta command.
     Meta(MetaReply),
+    /// A packet.
+    Binary(Head),
 }
 
 /// Result of parsing a command line.
@@ -123,12 +118,32 @@ pub(super) fn refuse_unless(noreply: bool, text: &'static str) -> Request {
     refuse(if noreply { "" } else { text })
 }
 
+/// Returns the action under the condition of a cas value, if there is one.
+pub(super) fn if_version(cas: Option<u64>, action: Action) -> Action {
+    match cas {
+        Some(version) => Action::IfVersion(version, Box::new(action)),
+        None => action,
+    }
+}
+
+/// Returns whether an action is that of `ma` with the flag T.
+pub(super) fn counts_until(action: &Action) -> bool {
+    match action {
+        Action::IfVersion(_, action) => counts_until(action),
+        action => matches!(action, Action::CountUntil { .. }),
+    }
+}
+
 impl Fetch {
+    /// Returns the action on each key.
+    pub(super) fn action(&self) -> Action {
+        self.touch.map_or(Action::Read, Action::ReadUntil)
+    }
+
     /// Returns the operation on one of the keys.
     pub(super) fn operation(&self, key: Bytes) -> (Operation, Shape) {
-        let action = self.touch.map_or(Action::Read, Action::ReadUntil);
         let shape = Shape::Value { key: key.clone(), cas: self.cas };
-        (Operation { key, action }, shape)
+        (Operation { key, action: self.action() }, shape)
     }
 }
 
@@ -145,6 +160,7 @@ impl Store {
         let shape = match self.reply {
             StoreReply::Text { noreply } => Shape::Stored { mode, cas, noreply },
             StoreReply::Meta(reply) => Shape::MetaStored { mode, cas, reply: Box::new(reply) },
+            StoreReply::Binary(head) => head.shape(Shape::Stored { mode, cas, noreply: false }),
         };
         Request::One(Operation { key: self.key, action }, shape)
     }
@@ -173,9 +189,6 @@ impl Store {
                 return_old: false,
             },
         };
-        match self.cas {
-            Some(version) => Action::IfVersion(version, Box::new(action)),
-            None => action,
-        }
+        if_version(self.cas, action)
     }
 }

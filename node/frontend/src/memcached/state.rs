@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caskade_base::databases::{Directory, Namespace};
-use caskade_data::Plane;
+use caskade_data::{Plane, Sequencer};
 use caskade_kv::Failure;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
+use super::last_reads::LastReads;
 use crate::context::FrontEndContext;
 use crate::databases::Selected;
 use crate::databases::flush::flush_database;
@@ -21,6 +22,8 @@ pub(super) struct ServerState {
     pub(super) node: Arc<dyn Node>,
     pub(super) front_end: FrontEndContext,
     pub(super) directory: Arc<Directory>,
+    pub(super) sequencer: Arc<Sequencer>,
+    pub(super) last_reads: LastReads,
     /// The delayed flush_all, if one is pending. As in memcached, a later one replaces it.
     flush: Mutex<Option<AbortHandle>>,
 }
@@ -28,7 +31,15 @@ pub(super) struct ServerState {
 impl ServerState {
     pub(super) fn new(node: Arc<dyn Node>, front_end: FrontEndContext) -> Self {
         let plane = Arc::clone(node.plane());
-        Self { directory: Arc::clone(plane.directory()), plane, node, front_end, flush: Mutex::default() }
+        Self {
+            directory: Arc::clone(plane.directory()),
+            sequencer: Sequencer::new(plane.driver(), front_end.threads.host()),
+            last_reads: LastReads::default(),
+            plane,
+            node,
+            front_end,
+            flush: Mutex::default(),
+        }
     }
 
     /// Returns the stored keys of database 0, which is the only one of these clients.

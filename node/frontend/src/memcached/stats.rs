@@ -1,46 +1,67 @@
 //! The reply to `stats`: those of memcached's figures that the node has, under memcached's names.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+
 use super::VERSION;
-use super::reply::failure_text;
+use super::form::Form;
 use super::state::ServerState;
 use crate::databases::capacity::limit_of;
 
-/// Lines of figures.
+/// The slab class that has all keys. Clients find the keys of a server by its classes.
+pub(super) const CLASS: u64 = 1;
+/// The name that clears the counters.
+pub(super) const RESET: &[u8] = b"reset";
+
+/// Names and values of figures.
 #[derive(Default)]
-struct Lines(String);
+struct Lines(Vec<(String, String)>);
 
 impl Lines {
     fn add(&mut self, name: &str, value: impl Display) {
-        // Writing to a string does not fail.
-        let _ = write!(self.0, "STAT {name} {value}\r\n");
+        self.0.push((name.to_owned(), value.to_string()));
     }
 }
 
-/// Returns the figures of this name, or else the general ones, up to `END`; or the error if the keys cannot
-/// be counted.
-pub(super) async fn text(server: &ServerState, name: &[u8]) -> Vec<u8> {
+/// Returns whether [`reply`] takes this name.
+pub(super) fn is_known(name: &[u8]) -> bool {
+    matches!(name, b"" | b"items" | b"settings" | b"sizes" | b"slabs" | RESET)
+}
+
+/// Returns the figures of this name, or else the general ones; or the error if the keys cannot be counted.
+pub(super) async fn reply(server: &ServerState, name: &[u8], form: Form) -> Bytes {
     let mut lines = Lines::default();
     match name {
+        RESET => {
+            server.front_end.stats.reset(server.plane.expired_keys());
+            return form.done("RESET", b"");
+        }
         b"settings" => settings(server, &mut lines),
-        // There are no slabs, and nothing is counted by size.
-        b"slabs" => {}
+        // Nothing is counted by size.
         b"sizes" => lines.add("sizes_status", "disabled"),
         _ => match server.plane.walker().count_of(server.namespace().stored).await {
-            Ok(count) if name == b"items" => lines.add("items:1:number", count),
+            Ok(count) if name == b"items" => lines.add(&format!("items:{CLASS}:number"), count),
+            Ok(count) if name == b"slabs" => {
+                lines.add(&format!("{CLASS}:used_chunks"), count);
+                lines.add("active_slabs", 1);
+                lines.add("total_malloced", used_bytes(server));
+            }
             Ok(count) => general(server, count, &mut lines),
-            Err(failure) => return (failure_text(&failure, false) + "\r\n").into_bytes(),
+            Err(failure) => return form.failure(&failure, false),
         },
     }
-    lines.0.push_str("END\r\n");
-    lines.0.into_bytes()
+    form.figures(&lines.0)
+}
+
+/// Returns the bytes that count for the limit of the database; without a limit, those of this node's copies.
+fn used_bytes(server: &ServerState) -> u64 {
+    limit_of(&server.plane, 0).used_bytes.unwrap_or_else(|| server.plane.store_stats().live_bytes)
 }
 
 fn general(server: &ServerState, count: u64, lines: &mut Lines) {
     let now = server.front_end.stats.snapshot();
-    let store = server.plane.store_stats();
     lines.add("pid", std::process::id());
     lines.add("uptime", now.uptime_s);
     lines.add("time", caskade_base::clock::wall_ms() / 1000);
@@ -72,9 +93,9 @@ fn general(server: &ServerState, count: u64, lines: &mut Lines) {
     let limit = limit_of(&server.plane, 0);
     lines.add("limit_maxbytes", limit.limit_bytes);
     lines.add("accepting_conns", 1);
-    // `curr_items` counts the keys of the whole cluster. Without a limit, `bytes` are this node's copies.
+    // `curr_items` counts the keys of the whole cluster.
     lines.add("curr_items", count);
-    lines.add("bytes", limit.used_bytes.unwrap_or(store.live_bytes));
+    lines.add("bytes", used_bytes(server));
     lines.add("evictions", limit.evicted_here);
 }
 

@@ -63,6 +63,12 @@ async fn commands_answer_as_in_memcached() {
         ("ms YSBi 1 b k\r\nx\r\nmg YSBi b k v\r\n", "HD kYSBi b\r\nVA 1 kYSBi b\r\nx\r\n"),
         ("ms a 1 q\r\nx\r\nms a 1 q ME\r\nx\r\n", "NS\r\n"),
         ("ma n N0 J5 v\r\nma n MD D9 v\r\n", "VA 1\r\n5\r\nVA 1\r\n0\r\n"),
+        ("ma n T70 t v\r\nma n T9 C1\r\nmg n t\r\n", "VA 1 t70\r\n1\r\nEX\r\nHD t70\r\n"),
+        ("ma new T70 N30 t\r\nma new T-1\r\nmg new\r\n", "HD t30\r\nHD\r\nEN\r\n"),
+        (
+            "mg n h l u\r\nmg n h\r\nmg n h\r\nma n\r\nmg n h\r\n",
+            "HD h0 l0\r\nHD h0\r\nHD h1\r\nHD\r\nHD h0\r\n",
+        ),
         ("md n C1\r\nmd n q\r\nmd n q\r\n", "EX\r\nNF\r\n"),
         ("delete a\r\ndelete a\r\n", "DELETED\r\nNOT_FOUND\r\n"),
         ("set s 7 100 1\r\nx\r\nmd s I T50\r\n", "STORED\r\nHD\r\n"),
@@ -76,7 +82,8 @@ async fn commands_answer_as_in_memcached() {
         ("set r 0 20 1\r\nx\r\nmg r R10\r\nmg r R30\r\nmg r\r\n", "STORED\r\nHD\r\nHD W\r\nHD Z\r\n"),
         ("delete s\r\ndelete v\r\ndelete r\r\n", "DELETED\r\nDELETED\r\nDELETED\r\n"),
         ("set b 0 -1 1 noreply\r\nx\r\nget b\r\n", "END\r\n"),
-        ("get refused\r\nget a\r\n", "SERVER_ERROR not done: no  primary\r\nEND\r\n"),
+        ("get refused\r\n", "SERVER_ERROR not done: no  primary\r\n"),
+        ("get a\r\n", "END\r\n"),
         ("set refused 0 0 1\r\nx\r\n", "SERVER_ERROR not done: no  primary\r\n"),
     ];
     for (request, expected) in cases {
@@ -111,14 +118,35 @@ async fn all_keys_are_listed_page_by_page() {
 }
 
 #[tokio::test]
+async fn cachedump_lists_the_keys_in_one_class_up_to_its_limit() {
+    let (mut stream, _, _stop) = serve(limits()).await;
+    ask(&mut stream, "set a 0 0 2\r\nxy\r\nms YSBi 1 b\r\nx\r\n", "STORED\r\nHD\r\n").await;
+    ask(&mut stream, "stats cachedump 1 0\r\n", "ITEM a [2 b; 0 s]\r\nEND\r\n").await;
+    let others = "END\r\nCLIENT_ERROR Illegal slab id\r\n";
+    ask(&mut stream, "stats cachedump 2 0\r\nstats cachedump 64 0\r\n", others).await;
+    ask(&mut stream, "set b 0 0 2\r\nxy\r\nstats cachedump 1 1\r\n", "STORED\r\nITEM ").await;
+    stream.read_u8().await.unwrap();
+    ask(&mut stream, "", " [2 b; 0 s]\r\nEND\r\n").await;
+}
+
+#[tokio::test]
+async fn write_behind_a_failed_one_is_refused_although_neither_has_a_reply() {
+    let (mut stream, _, _stop) = serve(limits()).await;
+    let writes = "set refused 0 0 1 noreply\r\nx\r\nset newest 0 0 1 noreply\r\nx\r\nmn\r\n";
+    ask(&mut stream, writes, "MN\r\n").await;
+    ask(&mut stream, "get newest\r\n", "END\r\n").await;
+}
+
+#[tokio::test]
 async fn retrieval_that_fails_in_its_middle_ends_with_the_reason() {
     let (mut stream, _, _stop) = serve(limits()).await;
     ask(&mut stream, "set a 0 0 1\r\nx\r\n", "STORED\r\n").await;
     let unknown = "SERVER_ERROR nothing was changed, but there was no answer: the node gave the operation up \
                    before it was answered\r\n";
     let value = "VALUE a 0 1\r\nx\r\n";
-    ask(&mut stream, "get a slow-lost refused a\r\nget a\r\n", &format!("{value}{unknown}{value}END\r\n"))
-        .await;
+    ask(&mut stream, "get a slow-lost\r\n", &format!("{value}{unknown}")).await;
+    ask(&mut stream, "get a refused a\r\n", &format!("{value}SERVER_ERROR not done: no  primary\r\n")).await;
+    ask(&mut stream, "get a\r\n", &format!("{value}END\r\n")).await;
 }
 
 #[tokio::test]

@@ -4,10 +4,11 @@
 use bytes::Bytes;
 use caskade_kv::{Action, ExpireCondition, ExpiryPolicy, Operation};
 
+use super::listing::Walk;
 use super::reply::Shape;
-use super::request::{Fetch, Foreign, Line, Mode, Request, Store, StoreReply, refuse, refuse_unless};
-use super::words::{Keys, client_flags, expiry, is_key, signed, unsigned, value_len, words};
-use super::{VERSION, meta};
+use super::request::{Fetch, Line, Mode, Request, Store, StoreReply, refuse, refuse_unless};
+use super::words::{Keys, client_flags, delay_s, expiry, is_key, signed, unsigned, value_len, words};
+use super::{VERSION, meta, stats};
 
 pub(super) const ERROR: &str = "ERROR";
 pub(super) const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format";
@@ -15,6 +16,8 @@ const BAD_EXPTIME: &str = "CLIENT_ERROR invalid exptime argument";
 const BAD_DELTA: &str = "CLIENT_ERROR invalid numeric delta argument";
 const DELETE_USAGE: &str = "CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]";
 const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
+/// Number of memcached's slab classes, each of which clients ask for its keys.
+const CLASSES: u64 = 64;
 
 /// A line and its words; the first word is the command.
 pub(super) struct Asked<'a> {
@@ -85,11 +88,11 @@ pub(super) fn read(line: &Bytes, now_ms: u64, value_bytes_max: usize) -> Line {
         b"version" => Request::Say(format!("VERSION {VERSION}").into()),
         b"stats" => stats(&asked),
         b"lru_crawler" if asked.word(1) == b"metadump" && matches!(asked.word(2), b"all" | b"hash") => {
-            Request::List(0)
+            Request::List(Walk::default())
         }
         b"shutdown" => refuse("ERROR: shutdown not enabled"),
         b"quit" => Request::Close(Bytes::new()),
-        _ if is_http(&words) => Request::Foreign(Foreign::Http),
+        _ if is_http(&words) => Request::Http,
         _ => refuse(ERROR),
     };
     Line::Whole(whole)
@@ -200,11 +203,7 @@ fn flush(asked: &Asked<'_>) -> Request {
     let Some(exptime) = signed(asked.word(1)) else {
         return refuse_unless(noreply, BAD_EXPTIME);
     };
-    let delay_s = match expiry(exptime) {
-        ExpiryPolicy::Until(deadline) => deadline.at_ms(asked.now_ms).saturating_sub(asked.now_ms) / 1000,
-        ExpiryPolicy::Clear | ExpiryPolicy::Keep => 0,
-    };
-    Request::Flush { delay_s, noreply }
+    Request::Flush { delay_s: delay_s(exptime, asked.now_ms), noreply }
 }
 
 /// Accepts `verbosity` without effect: `log_level` sets the level of the log.
@@ -219,12 +218,14 @@ fn verbosity(asked: &Asked<'_>) -> Request {
 
 fn stats(asked: &Asked<'_>) -> Request {
     match asked.word(1) {
-        b"" => Request::Stats(Bytes::new()),
-        name @ (b"items" | b"settings" | b"sizes" | b"slabs") => Request::Stats(asked.shared(name)),
-        b"reset" => {
-            refuse("CLIENT_ERROR stats reset is not supported: the figures are shared with other front ends")
-        }
-        b"cachedump" => refuse("CLIENT_ERROR stats cachedump not allowed"),
+        name if stats::is_known(name) => Request::Stats(asked.shared(name)),
+        b"cachedump" if asked.args() < 3 => refuse("CLIENT_ERROR bad command line"),
+        b"cachedump" => match (unsigned(asked.word(2)), unsigned(asked.word(3))) {
+            (Some(stats::CLASS), Some(limit)) => Request::List(Walk::of_items(limit)),
+            (Some(..CLASSES), Some(_)) => Request::Say(Bytes::from_static(b"END")),
+            (Some(_), Some(_)) => refuse("CLIENT_ERROR Illegal slab id"),
+            _ => refuse(BAD_FORMAT),
+        },
         b"detail" => refuse("CLIENT_ERROR stats detail is not supported: nothing is counted by prefix"),
         _ => refuse(ERROR),
     }

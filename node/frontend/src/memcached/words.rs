@@ -79,6 +79,14 @@ pub(super) fn expiry(exptime: i64) -> ExpiryPolicy {
     }
 }
 
+/// Returns the seconds until the exptime of a flush. `now_ms` is Unix time.
+pub(super) fn delay_s(exptime: i64, now_ms: u64) -> u64 {
+    match expiry(exptime) {
+        ExpiryPolicy::Until(deadline) => deadline.at_ms(now_ms).saturating_sub(now_ms) / 1000,
+        ExpiryPolicy::Clear | ExpiryPolicy::Keep => 0,
+    }
+}
+
 /// Keys of a retrieval: the rest of its line, from which the iterator takes one key at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Keys(Bytes);
