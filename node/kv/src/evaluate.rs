@@ -56,16 +56,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
             Some(entry) if entry.version != *version => (Effect::Nothing, Outcome::Unmet),
             Some(_) => return evaluate(action, current, at),
         },
-        Action::Expire(deadline, condition) => {
-            let expiry_ms = at.expiry_ms(*deadline);
-            match live {
-                Some(entry) if may_expire(*condition, at.due_ms(entry.expiry_ms), at.due_ms(expiry_ms)) => {
-                    let is_past = at.due_ms(expiry_ms) <= at.now_ms;
-                    (if is_past { Effect::Remove } else { rewrite(entry, expiry_ms) }, Outcome::Changed(true))
-                }
-                _ => (Effect::Nothing, Outcome::Changed(false)),
-            }
-        }
+        Action::Expire(deadline, condition) => expire(at.expiry_ms(*deadline), *condition, live, at),
         Action::Take => (remove(current), Outcome::Entry(live.cloned())),
         Action::ReadUntil(expiry) => read_until(*expiry, live, at),
         Action::Extend { value, before, fresh } => extend(value, *before, *fresh, live, at)?,
@@ -119,6 +110,15 @@ fn persist(live: Option<&Entry>) -> (Effect, Outcome) {
     match live.filter(|entry| entry.expiry_ms != 0) {
         Some(entry) => (rewrite(entry, 0), Outcome::Changed(true)),
         None => (Effect::Nothing, Outcome::Changed(false)),
+    }
+}
+
+fn expire(expiry_ms: u64, condition: ExpireCondition, live: Option<&Entry>, at: &At) -> (Effect, Outcome) {
+    let at_ms = at.due_ms(expiry_ms);
+    match live.filter(|entry| may_expire(condition, at.due_ms(entry.expiry_ms), at_ms)) {
+        None => (Effect::Nothing, Outcome::Changed(false)),
+        Some(_) if at_ms <= at.now_ms => (Effect::Remove, Outcome::Changed(true)),
+        Some(entry) => (rewrite(entry, expiry_ms), Outcome::Changed(true)),
     }
 }
 

@@ -11,12 +11,13 @@ fn many(command: &str, keys: usize, value: &str) -> String {
 fn command_on_very_many_keys_is_atomic_or_refused() {
     with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
         let mut wire = Wire::connect(&cluster.node(0)?.addr())?;
-        let refusal = "ERR a command on more than 131072 keys cannot be atomic*";
+        let refusal = "ERR a command on more than 131072 keys cannot be atomic";
         talk(&mut wire, &[("SET k0 old", "OK")])?;
         for (command, value) in
             [("MSET", " new"), ("MGET", ""), ("DEL", ""), ("UNLINK", ""), ("EXISTS", ""), ("TOUCH", "")]
         {
-            talk(&mut wire, &[(&many(command, 131_073, value), refusal)])?;
+            let reply = ask(&mut wire, &many(command, 131_073, value))?;
+            ensure!(reply.starts_with(refusal), "{command}: {reply:.100}");
         }
         talk(&mut wire, &[("DBSIZE", "1"), ("GET k0", "old")])?;
 

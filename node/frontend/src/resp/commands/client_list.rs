@@ -10,7 +10,6 @@ use super::bodies::encoded;
 use super::context::{Context, GoOn, Handled, Reply, later};
 use super::errors::{syntax_error, timeout, wrong_subcommand};
 use super::other_nodes;
-use super::pause::load_libraries;
 use super::selection::{self, Effect};
 use crate::resp::client::Replies;
 use crate::resp::encoder::Encoder;
@@ -151,9 +150,9 @@ pub(super) fn pause(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     context.server.clients.pause(time, all);
     let server = Arc::clone(context.server);
     let paused = async move {
-        other_nodes::pause(&server, time, all).await?;
-        load_libraries(&server).await;
-        Ok(())
+        // Only loaded libraries tell which functions may run meanwhile. Without them all wait.
+        drop(server.libraries.present(&server).await);
+        other_nodes::pause(&server, time, all).await
     };
     later(context, paused, |(), to| to.ok())
 }

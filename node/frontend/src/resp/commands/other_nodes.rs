@@ -19,7 +19,6 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
 use super::parameter::Parameter;
-use super::pause::load_libraries;
 use super::selection;
 use super::sources::refresh;
 use crate::resp::number::parse_u64;
@@ -146,8 +145,9 @@ fn answer_about_pause(server: &Arc<ServerState>, words: &[Bytes]) -> Option<Vec<
     match words {
         [kind, time_ms, mode] if kind == "pause" => {
             server.clients.pause(Duration::from_millis(parse_u64(time_ms)?), mode == "all");
+            // Until the libraries are loaded, read-only functions wait, too.
             let loading = Arc::clone(server);
-            server.host.spawn(async move { load_libraries(&loading).await });
+            server.host.spawn(async move { drop(loading.libraries.present(&loading).await) });
         }
         [kind] if kind == "unpause" => server.clients.unpause(),
         _ => return None,

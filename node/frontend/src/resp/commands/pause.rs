@@ -3,8 +3,6 @@
 //! Invariant: no command that starts during a pause of writes changes a key. So a script waits unless it is
 //! known to be read-only.
 
-use std::sync::Arc;
-
 use caskade_commands::spec::flags;
 
 use super::command::Command;
@@ -34,11 +32,6 @@ pub(in crate::resp) fn holds(
         }
         None => may_write(server, command, args),
     })
-}
-
-/// Loads the libraries, which tell the functions that may run during a pause of writes. Without them all wait.
-pub(super) async fn load_libraries(server: &Arc<ServerState>) {
-    drop(server.libraries.present(server).await);
 }
 
 fn may_write(server: &ServerState, command: &Command, args: Args<'_>) -> bool {
