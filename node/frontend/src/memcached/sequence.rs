@@ -1,8 +1,8 @@
 //! Decides when an operation may start beside those that its connection has in flight, and starts it.
 //!
 //! Invariants: the operations of a connection take effect in their order, on any keys (rule R23). The writes
-//! of a slice share records, and its reads may be repeated. So an operation whose reply shows a version
-//! shares no slice with another write, and no read of a slice wins a stale value: [`Started::win`] does that.
+//! of a slice share records, so an operation whose reply shows a version shares no slice with another write.
+//! A read may be repeated, so it never wins a stale value: a write after it does, in [`Started::win`].
 
 use bytes::Bytes;
 use caskade_base::exchange::Ticket;
@@ -102,16 +102,6 @@ impl Sequence {
     ) -> Started {
         let weight = weight_of_operation(&operation);
         let writes = operation.action.writes();
-        if !is_pipelined {
-            self.order.in_flight = InFlight::Closed;
-            return Started {
-                ticket: server.plane.submit(operation),
-                shape,
-                weight,
-                writes,
-                recaching: None,
-            };
-        }
         let bytes = bytes_of(&operation);
         let is_write = self.orders_as_write(&operation.action);
         let mut recaching = None;
@@ -126,6 +116,10 @@ impl Sequence {
             _ if self.order.in_flight == InFlight::Logged => following(operation),
             _ => operation,
         };
+        if !is_pipelined {
+            self.order.in_flight = InFlight::Closed;
+            return Started { ticket: server.plane.submit(operation), shape, weight, writes, recaching };
+        }
         let ticket = self.order.slice.submit(&server.sequencer, operation);
         match ticket {
             Ticket::Ready(_) => {}
