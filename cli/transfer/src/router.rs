@@ -289,9 +289,13 @@ impl Router {
         asked.extend(self.primaries().into_iter().filter(|addr| !self.nodes.contains_key(&addr.to_string())));
         for addr in asked {
             let Ok(mut client) = self.client(&addr).await else { continue };
-            let mut command = redis::cmd("CLUSTER");
-            command.arg("SLOTS");
-            match client.ask::<Value>(&command).await {
+            let mut answer = client.ask::<Value>(redis::cmd("CLUSTER").arg("SLOTS")).await;
+            if let Err(ClientError::Refused { answer: refusal, .. }) = &answer
+                && caskade_client::slots::is_standalone(refusal)
+            {
+                answer = client.ask(redis::cmd(caskade_client::slots::OF_STANDALONE).arg("SLOTS")).await;
+            }
+            match answer {
                 Ok(answer) => {
                     for (slots, host, port) in ranges(&answer) {
                         let host = if host.is_empty() { addr.host() } else { host.as_str() };

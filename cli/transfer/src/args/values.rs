@@ -113,7 +113,7 @@ mod tests {
         for (text, bytes) in sizes {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
-        for text in ["", "K", "1.5K", "-1", "1T", "513M", "99999999999G"] {
+        for text in ["", "K", "1.5", "-1", "1T", "513M", "99999999999G"] {
             assert!(parse_size(text).is_err(), "{text}");
         }
     }
