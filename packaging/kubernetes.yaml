@@ -126,6 +126,8 @@ spec:
             # A cluster is founded only if all of these answer and are empty, so a pod that has lost its volume founds none.
             - {name: CASKADE_BOOTSTRAP_EXPECT, value: "3"}
             - {name: CASKADE_CLUSTER_SECRET_FILE, value: /run/caskade/secret}
+            # With standalone, clients see a single Redis server. Cluster clients need "cluster" instead (docs/clients.md).
+            - {name: CASKADE_REDIRECT, value: standalone}
             - name: CASKADE_REQUIREPASS
               valueFrom: {secretKeyRef: {name: "caskade", key: "password"}}
             - name: CASKADE_HTTP_TOKEN

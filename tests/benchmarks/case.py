@@ -19,7 +19,14 @@ from typing import Any
 from .delays import SlowLinks
 from .load import Figures, measure, medians
 from .processes import Failure, output
-from .servers import ROUTABLE, Cluster, Servers, start_peer, start_redis, start_replicated
+from .servers import (
+    ROUTABLE,
+    Cluster,
+    Servers,
+    start_peer,
+    start_redis,
+    start_replicated,
+)
 
 Function = Callable[..., None]
 
