@@ -86,6 +86,6 @@ pub const LIMIT_BYTES_MIN: u64 = 64 << 10;
 pub fn read_limit(text: &str) -> Result<u64, String> {
     crate::read_size(text).filter(|bytes| *bytes >= LIMIT_BYTES_MIN).ok_or_else(|| {
         let least = crate::show_size(LIMIT_BYTES_MIN);
-        format!("the limit must be off, or a whole size of at least {least}, such as 1500M or 20G")
+        format!("the limit must be off, or a size of at least {least}, such as 1500M or 1.5G")
     })
 }

@@ -166,7 +166,7 @@ fn wrong_limits_are_refused() {
         let addr = cluster.node(0)?.addr();
         for (words, why) in [
             ("1 20", "at least 64K"),
-            ("1 1.5G", "a whole size"),
+            ("1 1,5G", "or a size of"),
             ("1 1G --policy allkeys-lfu", "must be allkeys-lru"),
             ("1 off --policy noeviction", "omit --policy"),
             ("999 1G", "out of range"),
