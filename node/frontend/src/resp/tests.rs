@@ -595,9 +595,11 @@ async fn reply_over_the_limit_is_refused() {
     ask(&mut stream, &set_and_its_begin("a", 1 << 20).0, "+OK\r\n").await;
     ask(&mut stream, &set_and_its_begin("slow", 1 << 20).0, "+OK\r\n").await;
     let refusal = "-ERR the reply would be longer than 17825792 bytes: ask for less at once\r\n";
+    let not_atomic = "-ERR the values that one transaction writes and returns are too large together; \
+                      nothing was done; divide the work into smaller commands\r\n";
     for key in [" a", " slow"] {
         ask(&mut stream, &format!("MGET{}\r\n", key.repeat(18)), refusal).await;
-        ask(&mut stream, &format!("MGET{}\r\n", key.repeat(1200)), refusal).await;
+        ask(&mut stream, &format!("MGET{}\r\n", key.repeat(1200)), not_atomic).await;
         ask(&mut stream, &format!("MGET{} none\r\n", key.repeat(2)), "*3\r\n$1048576\r\nvvv").await;
         let mut rest = vec![0; "*3\r\n$1048576\r\n\r\n$1048576\r\n\r\n$-1\r\n".len() + (2 << 20) - 17];
         stream.read_exact(&mut rest).await.unwrap();

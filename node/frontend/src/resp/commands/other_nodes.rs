@@ -281,10 +281,11 @@ pub(super) async fn select(server: &ServerState, words: Vec<Bytes>, names_one: b
             None => unsure = Some(node),
         }
     }
-    unsure.map_or(Ok(sum), |node| Err(clients_unchanged(node)))
+    unsure.map_or(Ok(sum), |node| Err(clients_unchanged(server, node)))
 }
 
-fn clients_unchanged(node: NodeId) -> Refusal {
+fn clients_unchanged(server: &ServerState, node: NodeId) -> Refusal {
+    let node = server.plane.state().name_of(node);
     format!(
         "UNKNOWN node {node} did not answer, or runs an older release, so its clients may be as they were; \
          send the command again, or to that node"
@@ -310,7 +311,7 @@ async fn change_pause(server: &ServerState, words: Vec<Bytes>) -> Result<(), Ref
     }
     let answers = server.plane.front_ends().ask_each(words).await;
     let unsure = answers.into_iter().find(|(_, answer)| answer.as_ref().is_none_or(Vec::is_empty));
-    unsure.map_or(Ok(()), |(node, _)| Err(clients_unchanged(node)))
+    unsure.map_or(Ok(()), |(node, _)| Err(clients_unchanged(server, node)))
 }
 
 /// Lets the other nodes notify these events, too.

@@ -40,6 +40,10 @@ async fn fail_beside(hindrance: Hindrance, rng: &mut StdRng, traces: &Traces) ->
     let mut settings = Settings::default();
     settings.request_timeout_ms = TIMEOUT_MS;
     let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
+    // A pause needs all front ends, and a simulated one starts with its first client.
+    for node in 0..3 {
+        cluster.ask(node, "PING").await?;
+    }
     let entry = cluster.coordinator();
     let (key, [primary, _]) = cluster.key_beside_coordinator();
     let mut names = (0..).map(|number: u32| format!("later{number}"));
