@@ -101,10 +101,20 @@ impl Control {
         met.iter().filter(|(_, at_ms)| now_ms < **at_ms + FORK_SHOWN_MS).map(|(node, _)| *node).collect()
     }
 
-    /// Returns the cause and the remedy for operators, if this node has no lease and has met another branch.
+    /// Returns the cause and the remedy for operators, if this node has no lease because it has met another
+    /// branch, or could begin one.
     pub(crate) fn fork_text(&self) -> Option<String> {
         let name_of = |node| self.topology.state().name_of(node);
+        let awaited: Vec<String> = self.topology.awaited_voters().into_iter().map(name_of).collect();
         let nodes: Vec<String> = self.forked_nodes().into_iter().map(name_of).collect();
+        if nodes.is_empty() && !awaited.is_empty() {
+            return Some(format!(
+                "this node does not vote, because its data directory is a copy that may lack acknowledged \
+                 writes. No data was changed. Start {}; if that is impossible, restart this node once with \
+                 --serve-alone, after which clients may read older values",
+                awaited.join(" and ")
+            ));
+        }
         (!nodes.is_empty() && !self.lifecycle.has_lease()).then(|| {
             format!(
                 "the topology log has forked: this node and {} have committed different states, because a \

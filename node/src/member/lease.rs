@@ -86,7 +86,7 @@ impl Member {
             }
             if let Some(reason) = warnings.due(renewed.err(), self.host.monotonic_ms()) {
                 let fork = self.control.fork_text();
-                let reason = fork.clone().or_else(|| self.wait_of_copy()).unwrap_or(reason);
+                let reason = fork.clone().unwrap_or(reason);
                 tracing::error!(
                     reason,
                     "no lease for 5 s: this node serves none of its partitions; it asks the coordinator \
@@ -100,18 +100,6 @@ impl Member {
             self.takeovers.take_over_if_due(since_ms).await;
             tokio::time::sleep(pause).await;
         }
-    }
-
-    /// Returns the cause and the remedy, if this node does not vote because its directory is a copy.
-    fn wait_of_copy(&self) -> Option<String> {
-        let names = Vec::from_iter(self.topology.awaited_voters().into_iter().map(|node| self.name_of(node)));
-        (!names.is_empty()).then(|| {
-            format!(
-                "its data directory is a copy, and may lack writes that only {} can show. To accept older \
-                 values instead of waiting, restart this node once with --serve-alone",
-                names.join(" and ")
-            )
-        })
     }
 
     /// Requests a lease from the coordinator; returns its length in milliseconds, or the reason why it was

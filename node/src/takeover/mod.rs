@@ -284,7 +284,8 @@ fn check_answers(
     if there > voters.len() / 2 {
         return Err(format!(
             "{there} of {} voters answer, a majority: they elect a coordinator within a few seconds. \
-             Nothing was changed",
+             Nothing was changed. If they do not, run `caskctl doctor` at each of them: one whose data \
+             directory is a copy waits for the other voters, or for --serve-alone",
             voters.len()
         ));
     }

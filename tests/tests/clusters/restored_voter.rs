@@ -33,6 +33,15 @@ fn copied_directory_forms_no_majority_with_a_stale_node_and_names_the_one_that_i
         })
         .await?;
         ensure!(refusal.context("a write was acknowledged")?.contains("--serve-alone"));
+        let mut refusals = String::new();
+        for index in [B, C] {
+            refusals += &ctl(cluster.node(index)?, &["cluster", "takeover"]).await?;
+        }
+        for advice in
+            [ctl(cluster.node(B)?, &["doctor"]).await?, ctl(cluster.node(B)?, &["status"]).await?, refusals]
+        {
+            ensure!(advice.contains("--serve-alone"), "{advice}");
+        }
         cluster.node_mut(A)?.spawn()?;
         ensure_reunited(cluster, &Later { only: Vec::new(), both: Vec::new() }).await?;
         for node in cluster.nodes() {

@@ -69,7 +69,8 @@ pub struct Status {
     pub log_lines_dropped: u64,
     /// Free space on the asked node's disk.
     pub disk: DiskStatus,
-    /// Cause and remedy, if the asked node has no lease and has met another branch of the topology log.
+    /// Cause and remedy, if the asked node has no lease and has met another branch of the topology log, or
+    /// waits so that its copied directory begins none.
     pub fork: Option<String>,
     /// Seconds since a counter of trouble last rose on the asked node, by its name in INFO. Counters that
     /// never rose are absent.
