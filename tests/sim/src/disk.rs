@@ -79,6 +79,9 @@ impl DiskSpeed {
     }
 }
 
+/// Shortest time between two syncs of a weak store.
+const WEAK_PAUSE_MIN: Duration = Duration::from_millis(1);
+
 /// Does the work of an engine's threads: commits waiting appends, and merges at intervals.
 pub(crate) async fn run_disk(
     machine: Arc<SimMachine>,
@@ -100,7 +103,13 @@ pub(crate) async fn run_disk(
         if sync != SyncPolicy::Always || engine.urgency().is_some() {
             let [idle, busy] = speed.draw(&mut rng);
             wait_until_due(&machine, &engine, busy).await;
-            sleep(idle).await;
+            // A weak store syncs also without appends, so a disk without a delay would let no time pass.
+            sleep(if sync == SyncPolicy::Always || !busy.is_zero() {
+                idle
+            } else {
+                idle.max(WEAK_PAUSE_MIN)
+            })
+            .await;
             let group = if sync == SyncPolicy::Always { engine.take_appends() } else { None };
             // Appends that arrive while the disk is busy wait for the next group.
             sleep(busy).await;
