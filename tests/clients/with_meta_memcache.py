@@ -30,6 +30,8 @@ def connect(address):
 def main():
     client = connect(sys.argv[1])
     other = connect(sys.argv[-1])
+    token = client.set_cas("first", 0, ttl=100)
+    expect("set_cas", [client.set("first", n, ttl=100, cas_token=token) for n in (1, 2)], [True, False])
     expect("set", client.set("k", {"a": 1}, ttl=100), True)
     expect("get", other.get("k"), {"a": 1})
     expect("refill", client.refill("k", "no", ttl=100), False)

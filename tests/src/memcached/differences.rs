@@ -21,7 +21,7 @@ const SET_A: &str = "set a 0 100 1\r\n5\r\n";
 /// All known differences.
 pub const DIFFERENCES: &[Difference] = &[
     Difference {
-        about: "`touch`, `gat` and `mg` with T change the cas value",
+        about: "`touch`, `gat`, `mg` with T, and `md` with x or E change the cas value",
         send: &[SET_A, "gets a\r\n", "touch a 0\r\n", "cas a 0 0 1 {cas}\r\n6\r\n"],
         caskade: "EXISTS",
         memcached: "STORED",
@@ -67,13 +67,12 @@ pub const DIFFERENCES: &[Difference] = &[
               and l0.",
     },
     Difference {
-        about: "the cas value of `mg` with h or l",
+        about: "the cas value of `mg` with h or l, and of `ms` whose flags begin with c, T and F",
         send: &[],
         caskade: "has 32 bits, and stands for the version. The node that answered remembers up to 65,536 of \
                   them; any other node, or one that has forgotten it, answers `EX`",
         memcached: "the same as without these flags",
-        why: "meta-memcache sends these flags, and ignores a cas value of more than 32 bits. It does ignore \
-              that of a write: take the value from `get_cas`, not from `set_cas`.",
+        why: "meta-memcache sends these flags, and ignores a cas value of more than 32 bits.",
     },
     Difference {
         about: "`ma` with T on a number that grows by a digit",

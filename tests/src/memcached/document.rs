@@ -22,7 +22,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     ("`mg` KEY FLAGS", "b c f h k l N O q R s t T u v; answers W X Z"),
     ("`ms` KEY BYTES FLAGS", "b c C F I k M O q T; modes E A P R S"),
-    ("`md` KEY FLAGS", "b C I k O q T"),
+    ("`md` KEY FLAGS", "b C F I k O q T x; E with the value of C"),
     ("`ma` KEY FLAGS", "b c C D J k M N O q t T v; modes I + D -"),
     ("`me` KEY \\[b\\]", "exp, cas and size"),
     ("`mn`", "as memcached"),

@@ -317,6 +317,8 @@ impl Draw {
         let value = self.value();
         let mode = self.one(&["", "", " MS", " ME", " MA", " MP", " MR", " MX"]);
         let mut flags = self.flags(&["k", "c", "q", "Oabc", "F7", "T5000", "I0x"]).replace(" I0x", "");
+        // The cas value of that order is a known difference.
+        flags = flags.replace(" c T5000 F7", " c F7 T5000");
         if self.chance(2) {
             flags.push_str(" !");
         }

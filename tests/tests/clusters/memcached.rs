@@ -56,6 +56,26 @@ fn compare(pair: &mut Pair, seed: u64) -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn md_empties_a_value_and_hands_the_right_to_recache_back_as_dalli_asks() {
+    with_cluster(one_node(), LIMIT, async |cluster| {
+        let line = &mut Line::connect(&cluster.node(0)?.memcached_addr())?;
+        for (commands, answers) in [
+            ("md none x\r\nmg none\r\n", "NF\r\nEN\r\n"),
+            ("set a 7 100 1\r\n5\r\nmd a x\r\nmg a s f t\r\n", "STORED\r\nHD\r\nHD s0 f0 t-1\r\n"),
+            ("md a x C1\r\nmd a I T30 x q\r\nmg a s t\r\nmg a\r\n", "EX\r\nHD s0 t30 X W\r\nHD Z X\r\n"),
+            ("mg a x\r\n", "CLIENT_ERROR invalid flag\r\n"),
+        ] {
+            let found = ask(line, commands)?;
+            ensure!(found == answers, "{commands:?}: {found:?}");
+        }
+        let cas = String::from_iter(ask(line, "mg a c\r\n")?.chars().filter(char::is_ascii_digit));
+        ensure!(ask(line, &format!("md a C{cas} E1 I\r\n"))?.starts_with("CLIENT_ERROR a cas value"));
+        let found = ask(line, &format!("md a C{cas} E{cas} I\r\nmg a\r\n"))?;
+        Ok(ensure!(found == "HD\r\nHD X W\r\n", "{found:?}"))
+    });
+}
+
 /// Describes a node without fsync, because these tests kill no node.
 fn one_node() -> Builder {
     Builder::new(1).sync("never")

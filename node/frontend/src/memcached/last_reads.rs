@@ -4,7 +4,8 @@
 //! place displace each other. A displaced one counts as not read before, and its cas value fits no record.
 //!
 //! Such a read gets a *token* of 32 bits as its cas value. meta-memcache sends these flags, drops a longer
-//! value, and then writes without any condition. Every version is longer.
+//! value, and then writes without any condition. Every version is longer. So an `ms` with the flags of its
+//! `set_cas` gets a token, too.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

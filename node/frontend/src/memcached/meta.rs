@@ -5,7 +5,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use caskade_kv::{Action, ExpiryPolicy, Fetch, Fresh, Operation};
+use caskade_kv::{Action, Condition, ExpiryPolicy, Fetch, Fresh, Operation, STALE};
 
 use super::KEY_BYTES_MAX;
 use super::reply::{Echo, MetaReply, Shape};
@@ -20,6 +20,8 @@ const OPAQUE_BYTES_MAX: usize = 32;
 const BAD_TOKEN: &str = "CLIENT_ERROR bad token in command line format";
 const BAD_FLAG: &str = "CLIENT_ERROR invalid flag";
 const LONG_OPAQUE: &str = "CLIENT_ERROR opaque token too long";
+const CHOSEN_CAS: &str =
+    "CLIENT_ERROR a cas value is the version of a record, so E must repeat the value of C";
 const BAD_FLAGS: &str = "CLIENT_ERROR invalid or duplicate flag";
 
 /// Values of a command's flags.
@@ -35,7 +37,11 @@ struct Flags {
     vivify: Option<i64>,
     recache: Option<i64>,
     stale: bool,
+    /// Whether `md` keeps the key with an empty value.
+    empties: bool,
     cas: Option<u64>,
+    /// The cas value that the record is to get.
+    new_cas: Option<u64>,
     mode: Option<u8>,
     initial: u64,
     delta: u64,
@@ -60,7 +66,9 @@ impl Flags {
             vivify: None,
             recache: None,
             stale: false,
+            empties: false,
             cas: None,
+            new_cas: None,
             mode: None,
             initial: 0,
             delta: 1,
@@ -74,6 +82,9 @@ impl Flags {
                 return Err("CLIENT_ERROR duplicate flag");
             }
             seen |= 1 << letter;
+            if b"xE".contains(letter) && asked.word(0) != b"md" {
+                return Err(BAD_FLAG);
+            }
             match flags.take(*letter, token, asked.shared(word)) {
                 Ok(()) => {}
                 Err(BAD_FLAG) => return Err(BAD_FLAG),
@@ -104,6 +115,8 @@ impl Flags {
             b'R' => self.recache = Some(time()?),
             b'I' => self.stale = true,
             b'C' => self.cas = Some(number().ok_or(BAD_TOKEN)?),
+            b'x' => self.empties = true,
+            b'E' => self.new_cas = Some(number().ok_or(BAD_TOKEN)?),
             b'F' => self.client_flags = client_flags(token).ok_or("")?,
             b'J' => self.initial = number().ok_or("CLIENT_ERROR invalid numeric initial value")?,
             b'D' => self.delta = number().ok_or("CLIENT_ERROR invalid numeric delta value")?,
@@ -139,7 +152,16 @@ impl Flags {
     fn reply(&self, known: &[u8]) -> MetaReply {
         let echoes = self.echoes.iter().filter(|echo| known.contains(&echo.letter())).cloned().collect();
         let Self { binary, value, quiet, is_unnoted, .. } = *self;
-        MetaReply { key: self.key.clone(), binary, value, quiet, is_unnoted, marks: false, echoes }
+        MetaReply {
+            key: self.key.clone(),
+            binary,
+            value,
+            quiet,
+            is_unnoted,
+            marks: false,
+            has_token: false,
+            echoes,
+        }
     }
 }
 
@@ -221,8 +243,15 @@ fn store_of(asked: &Asked<'_>) -> Result<Store, &'static str> {
         expiry: expiry(flags.exptime.unwrap_or(0)),
         cas,
         stale: flags.stale,
-        reply: StoreReply::Meta(flags.reply(b"Okc")),
+        reply: StoreReply::Meta(MetaReply { has_token: is_of_set_cas(asked), ..flags.reply(b"Okc") }),
     })
+}
+
+/// Returns whether the flags of an `ms` begin as those of meta-memcache's `set_cas`. Nothing else in a
+/// connection shows that client, and to another one a token is as good as a version at this node.
+fn is_of_set_cas(asked: &Asked<'_>) -> bool {
+    let letters = asked.words.iter().skip(3).filter_map(|word| word.first());
+    letters.filter(|letter| !b"bI".contains(letter)).take(3).eq(b"cTF")
 }
 
 /// Parses `md`.
@@ -231,13 +260,21 @@ pub(super) fn delete(asked: &Asked<'_>) -> Request {
         check_words(asked, MANY)?;
         let flags = Flags::read(asked, 2).map_err(|_| BAD_FLAGS)?;
         flags.check_opaque()?;
-        Ok(flags)
+        // Dalli repeats the present cas value in E when it hands the right to recache back.
+        if flags.new_cas.is_some() && flags.new_cas != flags.cas { Err(CHOSEN_CAS) } else { Ok(flags) }
     };
     let flags = match read() {
         Ok(flags) => flags,
         Err(error) => return refuse(error),
     };
     let action = match flags.stale {
+        _ if flags.empties => Action::Set {
+            value: Bytes::new(),
+            user_flags: u64::from(flags.client_flags) | if flags.stale { STALE } else { 0 },
+            expiry: expiry(flags.exptime.unwrap_or(0)),
+            condition: Condition::Present,
+            return_old: false,
+        },
         true => Action::Invalidate(flags.exptime.map_or(ExpiryPolicy::Keep, expiry)),
         false => Action::Delete,
     };

@@ -64,6 +64,8 @@ pub(super) struct MetaReply {
     pub(super) is_unnoted: bool,
     /// Whether the reply shows if the value is stale, and who recaches it.
     pub(super) marks: bool,
+    /// Whether the cas value of a write is a [token](super::last_reads).
+    pub(super) has_token: bool,
     pub(super) echoes: Vec<Echo>,
 }
 
@@ -349,7 +351,7 @@ impl Writer<'_> {
                     self.out.extend_from_slice(word);
                 }
                 (Echo::Key, _) => self.key(reply),
-                (Echo::Cas, Some(meta)) if asks => {
+                (Echo::Cas, Some(meta)) if asks || reply.has_token => {
                     self.flag(b'c', self.last_reads.token(&reply.key, meta.version))
                 }
                 (Echo::Cas, Some(meta)) => self.flag(b'c', meta.version),
@@ -502,6 +504,7 @@ pub(super) fn stored(outcome: Outcome, mode: Mode, cas: bool) -> Option<(Status,
 pub(super) fn changed(outcome: Outcome) -> Option<Status> {
     match outcome {
         Outcome::Changed(true) | Outcome::Entry(Some(_)) => Some(Status::Done),
+        Outcome::Set { version, .. } => Some(if version.is_some() { Status::Done } else { Status::NotFound }),
         Outcome::Changed(false) | Outcome::Entry(None) | Outcome::Absent => Some(Status::NotFound),
         Outcome::Unmet => Some(Status::Exists),
         _ => None,
