@@ -148,6 +148,23 @@ struct Jobs {
     count: AtomicU64,
 }
 
+#[test]
+fn pop_takes_from_its_first_key_when_one_transaction_fills_all() {
+    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+        let [mut worker, mut producer] =
+            [0, 1].map(|node| Wire::connect(&cluster.nodes()[node].addr()).unwrap());
+        for round in 0..100 {
+            send(&mut producer, "MULTI")?;
+            send(&mut producer, &format!("RPUSH high{round} job"))?;
+            send(&mut producer, &format!("RPUSH low{round} job"))?;
+            send(&mut producer, "EXEC")?;
+            talk(&mut worker, &[(&format!("BLPOP high{round} low{round} 0"), "high*")])?;
+            (0..4).try_for_each(|_| producer.read().map(drop))?;
+        }
+        Ok(())
+    });
+}
+
 /// Number of the queues, and of their workers: enough that each node is the primary of some.
 const QUEUES: usize = 12;
 

@@ -14,7 +14,7 @@ use caskade_base::tracking::Writer;
 use caskade_commands::blocking::Plan;
 use caskade_data::Blocking;
 use caskade_engine::slots::partition_of;
-use caskade_kv::{Action, Answer, Call, Operation, Outcome, Transaction};
+use caskade_kv::{Action, Answer, Call, Failure, Operation, Outcome, Transaction};
 use futures::FutureExt as _;
 use tokio::time::Instant;
 
@@ -225,7 +225,6 @@ impl Task {
 
     /// Tries the command. Returns `None` if it finds nothing.
     async fn try_once(&self, blocking: &Blocking, is_first: bool) -> Option<Ended> {
-        let inspect = |key: &Bytes| Operation { key: key.clone(), action: Action::Inspect };
         let (keys, mut partitions) = (self.awaited(), self.awaited().iter().map(|key| partition_of(key)));
         let first = partitions.next();
         if self.plan.undo.is_none() || partitions.all(|other| Some(other) == first) {
@@ -241,22 +240,36 @@ impl Task {
             }
             return self.execute(blocking, self.call.clone()).await;
         }
-        // Reads find the keys that exist in one round trip, and lock nothing.
-        let tickets: Vec<_> = keys.iter().map(|key| self.server.plane.submit(inspect(key))).collect();
-        for (key, ticket) in keys.iter().zip(tickets) {
-            match ticket.wait().await {
-                Ok(Outcome::Meta(Some(meta)))
-                    if is_first || self.plan.wanted.may_be_in(Some(meta.user_flags)) =>
-                {
-                    if let Some(ended) = self.execute(blocking, self.plan.only(&self.call, key)).await {
-                        return Some(ended);
-                    }
-                }
-                Ok(_) => {}
-                failed => return Some(Ended::Answered(failed)),
+        let mut keys = keys;
+        loop {
+            let at = match self.first_filled(keys, is_first).await {
+                Ok(at) => at?,
+                Err(failure) => return Some(Ended::Answered(Err(failure))),
+            };
+            if let Some(ended) = self.execute(blocking, self.plan.only(&self.call, &keys[at])).await {
+                return Some(ended);
             }
+            keys = &keys[at + 1..];
         }
-        None
+    }
+
+    /// Returns the place of the first key that may have an element. Reads lock nothing, so the keys before it
+    /// are read again: one transaction may have filled both.
+    async fn first_filled(&self, keys: &[Bytes], is_first: bool) -> Result<Option<usize>, Failure> {
+        let mut found = None;
+        'again: loop {
+            let before = keys.iter().take(found.unwrap_or(keys.len()));
+            let tickets = Vec::from_iter(before.map(|key| self.server.plane.submit(inspect(key))));
+            for (at, ticket) in tickets.into_iter().enumerate() {
+                if let Outcome::Meta(Some(meta)) = ticket.wait().await?
+                    && (is_first || self.plan.wanted.may_be_in(Some(meta.user_flags)))
+                {
+                    found = Some(at);
+                    continue 'again;
+                }
+            }
+            return Ok(found);
+        }
     }
 
     /// Returns whether a try has an effect that cannot be taken back.
@@ -301,6 +314,10 @@ impl Task {
         *self.blocked.delivery.lock() = delivery;
         of_only_step(answer)
     }
+}
+
+fn inspect(key: &Bytes) -> Operation {
+    Operation { key: key.clone(), action: Action::Inspect }
 }
 
 async fn sleep_until(deadline: Option<Instant>) {
