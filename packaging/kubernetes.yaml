@@ -135,6 +135,7 @@ spec:
             # For caskctl, which you run in this container.
             - name: CASKADE_PASSWORD
               valueFrom: {secretKeyRef: {name: "caskade", key: "password"}}
+            - {name: CASKADE_SINGLE_MASTER, value: "false"}
           # Kubernetes may update this pod while another one is down, and no disruption budget applies to an update.
           lifecycle:
             preStop:

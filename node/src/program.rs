@@ -433,6 +433,7 @@ async fn serve(
         ControlFlow::Break(end) => return Ok(end),
     };
     node.wait_for_protocol().await;
+    node.adopt_agreed_settings();
     start.end();
     // From here on, only the front ends accept clients.
     waiting_rooms.join_all().await;

@@ -36,8 +36,9 @@ pub const SET_CLOCK: &str =
     "correct the clock (NTP); expiry does not depend on one clock, but logs and certificates do";
 
 /// The settings by which the replies to a client would depend on its node.
-pub const SHARED_SETTINGS: [&str; 6] = [
+pub const SHARED_SETTINGS: [&str; 7] = [
     "redirect",
+    "single_master",
     "databases",
     "sentinel_master",
     "atomic_keys",

@@ -22,6 +22,8 @@ pub enum Source {
     Variable(String),
     /// A flag of the command line, with its dashes.
     Flag(String),
+    /// The cluster's value, which the node has adopted at its start.
+    Cluster,
 }
 
 impl fmt::Display for Source {
@@ -31,6 +33,7 @@ impl fmt::Display for Source {
             Self::File { path, line, key } => write!(f, "{}:{line} {key}", path.display()),
             Self::Variable(name) => f.write_str(name),
             Self::Flag(flag) => f.write_str(flag),
+            Self::Cluster => f.write_str("state of the cluster"),
         }
     }
 }

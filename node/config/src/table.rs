@@ -405,10 +405,11 @@ settings! {
     /// Kind of server that Redis clients see. standalone: a single Redis server; the node forwards each
     /// command to the primary of its keys. proxy: the node forwards too, but INFO, HELLO and CLUSTER describe
     /// a cluster. cluster: the node replies MOVED and CROSSSLOT, as Redis Cluster does, and
-    /// SCAN, KEYS, DBSIZE and keyspace events cover only the keys of which this node is the primary.
+    /// SCAN, KEYS, DBSIZE and keyspace events cover only the keys of which this node is the primary. Not set:
+    /// the cluster's value.
     redirect: Redirect, Elsewhere, Redirect::Standalone;
     /// Number of databases that clients can select. Lowering it hides the keys of the higher databases, but
-    /// does not delete them.
+    /// does not delete them. Not set: the cluster's value.
     databases: u32, Int(1..=1024, "databases"), 16;
     /// Databases that a new cluster keeps together: one primary serves all keys of each. Used when a cluster
     /// is founded; later `caskctl database together` changes a database.
@@ -427,7 +428,7 @@ settings! {
     return_elements: bool, Switch, true;
     /// Name of the master that SENTINEL MASTERS lists; NAME-3 is that of database 3. If it is set, all
     /// clients that subscribe to a matching pattern receive +switch-master, not only those on the hosts of
-    /// Sentinel clients.
+    /// Sentinel clients. Not set: the cluster's value.
     sentinel_master: String, Name, "mymaster".into();
     /// The node answers SENTINEL. false: it does not know that command, like a Redis server, so tools such as
     /// RedisInsight take it for a plain database.
@@ -440,8 +441,8 @@ settings! {
     /// other commands and ports still need the login.
     sentinel_open: bool, Switch, false;
     /// Only one node reports the role of a master, for clients that ask each address for its role, such as
-    /// Redisson's replicatedServers. The others report that of a replica, and still take writes. Give all
-    /// nodes the same value. false: every node is a master, as clients behind a load balancer need it.
+    /// Redisson's replicatedServers. The others report that of a replica, and still take writes. false:
+    /// every node is a master, as clients behind a load balancer need it. Not set: the cluster's value.
     single_master: bool, Switch, false;
     /// Memory for the requests and replies of all client connections together. The node closes a connection
     /// that would exceed it, unless that connection holds at most 64 KiB.
@@ -455,8 +456,8 @@ settings! {
     max_pipeline: u32, Int(1..=65_536, "commands"), 1024;
     /// Events of keys that subscribers are notified of, as letters: K or E or both (channels by key, by
     /// event), and A (all), g (any type), $ (strings), l, s, h, z, t (lists, sets, hashes, sorted sets,
-    /// streams), x (expired) or n (new keys). Empty: none. Set the same value on all nodes: the key's primary
-    /// decides.
+    /// streams), x (expired) or n (new keys). Empty: none. The key's primary decides. Not set: the
+    /// cluster's value.
     notify_keyspace_events: EventClasses, Events, EventClasses::default(), Live;
     /// Allow DEBUG SLEEP, which tests of client libraries use.
     debug_commands: bool, Switch, false;
@@ -481,6 +482,17 @@ impl Settings {
     /// The text is not allowed; the error names the allowed values. Nothing was changed.
     pub fn set(&mut self, setting: &Setting, text: &str) -> Result<(), String> {
         self.read(setting.key, text).ok_or_else(|| format!("must be {}", setting.allowed()))
+    }
+
+    /// Takes the cluster's value of a setting.
+    ///
+    /// # Errors
+    /// Those of [`Settings::set`].
+    pub fn take_from_cluster(&mut self, setting: &Setting, text: &str) -> Result<(), String> {
+        self.set(setting, text)?;
+        let sources = SETTINGS.iter().zip(&mut self.sources).filter(|(row, _)| row.key == setting.key);
+        sources.for_each(|(_, source)| *source = Source::Cluster);
+        Ok(())
     }
 
     /// Returns the source of the value of `key`; `None` for a key that is not in the table.

@@ -154,7 +154,7 @@ impl caskade_frontend::node::Node for Served {
     }
 
     fn redirect(&self) -> Redirect {
-        self.0.settings.redirect
+        self.0.configured.borrow().node.redirect
     }
 
     fn elsewhere(&self, key: &[u8], readonly: bool, local: Option<IpAddr>) -> Option<ClientPlace> {

@@ -20,7 +20,7 @@ const APPLIED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The state of the settings that change.
 pub(super) struct LiveSettings {
     /// The values of file, variables and flags. Locked while the saved values are read or written.
-    given: Mutex<Settings>,
+    pub(super) given: Mutex<Settings>,
     in_effect: Mutex<Arc<Settings>>,
     /// Notified whenever `in_effect` is replaced.
     applied: Condvar,

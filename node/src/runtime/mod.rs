@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod access_tests;
+mod agreed;
 pub(crate) mod check;
 mod clients;
 pub(crate) mod founded;

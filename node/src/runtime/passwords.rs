@@ -15,20 +15,21 @@ use caskade_config::Settings;
 use caskade_frontend::access::Access;
 use caskade_frontend::security::{Security, SecurityError};
 
-use super::Node;
+use super::{Node, agreed};
 use crate::member::MemberBug;
 
 /// Interval at which the node compares its default user with the committed one.
 const COMPARE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Returns the change that commits the default user of a founder, if it asks for a password.
+/// Returns the change that commits a founder's default user and [agreed settings](agreed), if it has any.
 pub(super) fn of_founder(settings: &Settings, founder: NodeId) -> Result<Option<Change>, SecurityError> {
-    Ok(Security::from_settings(settings)?.access.own_default_user().map(|line| {
-        let mut shared = SharedSettings::default();
-        shared.set_default_user(&founder.to_string(), Some(&line));
-        shared.update_protection(&[founder.to_string()]);
-        Change::WriteDocument { name: DocumentName::Settings, replaces: 0, text: shared.encode() }
-    }))
+    let (mut shared, members) = (SharedSettings::default(), [founder.to_string()]);
+    let line = Security::from_settings(settings)?.access.own_default_user();
+    shared.set_default_user(&members[0], line.as_deref());
+    shared.update_protection(&members);
+    agreed::note(&mut shared, &members[0], settings, &members);
+    let change = Change::WriteDocument { name: DocumentName::Settings, replaces: 0, text: shared.encode() };
+    Ok((shared != SharedSettings::default()).then_some(change))
 }
 
 fn document(state: &ClusterState, name: DocumentName) -> Document {
@@ -70,7 +71,8 @@ impl Node {
         access.follow_cluster(users.since.max(settings.since), &users.text, of_other);
     }
 
-    /// Keeps this node's default user in the committed state, and logs each new warning about it.
+    /// Keeps this node's default user and agreed settings in the committed state, and logs each new warning
+    /// about that user.
     pub(super) async fn share_default_user(&self, access: &Access) -> ! {
         // A node that has started without a lease may have checked outdated users.
         self.member.wait_until_serving().await;
@@ -103,7 +105,9 @@ impl Node {
             }
         }
         shared.set_default_user(&self.id.to_string(), line.as_deref());
-        shared.update_protection(&state.members.keys().map(NodeId::to_string).collect::<Vec<_>>());
+        let members = Vec::from_iter(state.members.keys().map(NodeId::to_string));
+        shared.update_protection(&members);
+        agreed::note(&mut shared, &self.id.to_string(), &self.settings, &members);
         if shared == before || state.member(self.id).is_none() {
             return Ok(());
         }

@@ -110,9 +110,7 @@ spec:
             - {name: CASKADE_TLS_CERT, value: /etc/caskade-tls/tls.crt}
             - {name: CASKADE_TLS_KEY, value: /etc/caskade-tls/tls.key}
             {{- end }}
-            {{- if .Values.singleMaster }}
-            - {name: CASKADE_SINGLE_MASTER, value: "true"}
-            {{- end }}
+            - {name: CASKADE_SINGLE_MASTER, value: {{ .Values.singleMaster | quote }}}
             {{- if .Values.sentinelPort }}
             - {name: CASKADE_SENTINEL_LISTEN, value: "0.0.0.0:26379"}
             {{- end }}

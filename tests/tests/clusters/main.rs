@@ -7,6 +7,7 @@ mod absences;
 mod access;
 mod addresses;
 mod advice;
+mod agreed_settings;
 mod backlogs;
 mod backup;
 mod backup_model;

@@ -99,9 +99,9 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
         "set index to ordered on all nodes, or CASK.RANGE and CASK.PREFIX fail";
     "timeouts-differ" Warning timeouts_differ: "set request_timeout_ms to the same value on all nodes";
     "settings-differ" Warning settings_differ:
-        "give all nodes the same value: the replies to a client depend on its node";
+        "restart the nodes that differ with one value: the replies to a client depend on its node";
     "clients-need-standalone" Warning clients_need_standalone:
-        "restart the nodes without --redirect, or with --redirect cluster if these clients run in \
+        "restart the nodes with --redirect standalone, or with --redirect cluster if these clients run in \
          cluster mode; see docs/clients.md";
 
     "clients-near-limit" Warning clients_near_limit:

@@ -1,5 +1,5 @@
-//! The layout of [`DocumentName::Settings`](super::DocumentName): the settings that all nodes share, and the
-//! default users of the nodes that ask for a password.
+//! The layout of [`DocumentName::Settings`](super::DocumentName): the settings that all nodes share, the
+//! default users of the nodes that ask for a password, and each node's values of those that must agree.
 //!
 //! The text is a JSON object of numbers, because release 8164da6 reads nothing else. That release keeps the
 //! names that it does not know. So a value that is a text stands in the name: `"merge_window=never": 0`.
@@ -12,6 +12,8 @@ use super::Document;
 
 /// Begins the name of a node's default user; the node's id follows.
 const DEFAULT_USER: &str = "default-user:";
+/// Begins the name of a value that a node's own settings have; its id, a colon and the setting follow.
+const NAMED: &str = "named:";
 /// The name that marks a cluster as protected.
 const PROTECTED: &str = "default-user:all";
 
@@ -98,11 +100,25 @@ impl SharedSettings {
         }
     }
 
-    /// Returns whether two documents differ in more than default users, which no operator writes.
+    /// Returns the value that a node's own settings have for a setting.
+    pub fn named(&self, node: &str, setting: &str) -> Option<&str> {
+        self.text(&format!("{NAMED}{node}:{setting}"))
+    }
+
+    /// Replaces the values that a node names, and forgets those of the nodes that are no members.
+    pub fn set_named(&mut self, node: &str, values: &[(String, String)], members: &[String]) {
+        let is_outdated = |rest: &str| {
+            rest.split(':').next().is_some_and(|of| of == node || members.iter().all(|member| member != of))
+        };
+        self.0.retain(|entry, _| !entry.strip_prefix(NAMED).is_some_and(is_outdated));
+        values.iter().for_each(|(setting, text)| self.set_text(&format!("{NAMED}{node}:{setting}"), text));
+    }
+
+    /// Returns whether two documents differ in more than what the nodes write about themselves.
     pub fn differ(old: Option<&Document>, new: &Document) -> bool {
         let of_operators = |document: &Document| {
             let mut shared = Self::read(document).ok()?;
-            shared.0.retain(|entry, _| !entry.starts_with(DEFAULT_USER));
+            shared.0.retain(|entry, _| !entry.starts_with(DEFAULT_USER) && !entry.starts_with(NAMED));
             Some(shared)
         };
         of_operators(old.unwrap_or(&Document::default())) != of_operators(new)

@@ -50,7 +50,7 @@ pub(super) fn candidates(node: &Node, state: &ClusterState, local: Option<IpAddr
         nodes: state.members.values().map(candidate).collect(),
         primaries: numbering.databases.together().map(primary_of).collect(),
         holders: numbering.databases.together().map(holders_of).collect(),
-        has_single_master: node.settings.single_master,
+        has_single_master: node.configured.borrow().node.single_master,
     }
 }
 
