@@ -125,6 +125,12 @@ impl Addr {
         Self { login: Arc::new(self.login.in_background()), ..self.clone() }
     }
 
+    /// Returns the same address for work that writes records back to their cluster. Their expiries must pass
+    /// [`caskade_kv::unmarked`] before they are compared with a time.
+    pub fn marking_relative(&self) -> Self {
+        self.with_login(self.login.marking_relative())
+    }
+
     /// Returns the same nodes, with a new record for [`Addr::has_doubt`].
     pub fn noting_doubts(&self) -> Self {
         Self { doubt: Some(Arc::default()), ..self.clone() }

@@ -28,6 +28,7 @@ use self::spare::Spare;
 use crate::client::{Addr, Client, ClientError};
 use crate::faults::{cause, may_pass, patiently};
 use crate::follow::push::push;
+use crate::members;
 use crate::output::{count, note};
 
 /// Duration of a round after which the spare database is near enough for a pause.
@@ -55,8 +56,13 @@ fn or_taken_over(error: anyhow::Error) -> anyhow::Error {
 
 /// The reason to give a copy up, and to begin again in another database.
 #[derive(Debug, thiserror::Error)]
-#[error("a node did not confirm a write to the copy, which may still arrive there")]
-struct Doubt;
+enum Doubt {
+    #[error("a node did not confirm a write to the copy, which may still arrive there")]
+    Unconfirmed,
+    /// A relative expiry that was read before a correction, and written after it, has another length.
+    #[error("the cluster has set its time meanwhile")]
+    Corrected,
+}
 
 /// The result of a move.
 pub struct Moved {
@@ -88,7 +94,7 @@ pub async fn run(
     spare: Option<u16>,
     interruption: &impl AsyncFn() -> anyhow::Error,
 ) -> anyhow::Result<Option<Moved>> {
-    let addr = &addr.in_database(0).in_background();
+    let addr = &addr.in_database(0).in_background().marking_relative();
     let mut client = Client::connect(addr).await?;
     let status = checks::nodes(addr, &mut client).await?;
     let again = format!("repeat `caskctl database {} {number} --move`", placement(is_together));
@@ -203,6 +209,7 @@ impl Mover {
         let Move { database, spare, is_switched, .. } = self.moving;
         ensure!(!is_switched && self.databases.is_together(spare) == is_together, TakenOver);
         let mut work = Copying::new(&self.addr, LocalKeys::new(self.databases.clone(), self.moving)?).await?;
+        work.correction_epoch = self.correction_epoch().await?;
         work.backlog.changes.note_database(spare);
         note(&format!("reading database {database}"));
         work.pull().await?;
@@ -238,8 +245,15 @@ impl Mover {
             work.backlog.refill(self.moving.spare).context(NO_PLACE)?;
         }
         // Each switch follows a call of this function, with no write in between.
-        ensure!(!self.addr.has_doubt(), Doubt);
+        ensure!(!self.addr.has_doubt(), Doubt::Unconfirmed);
+        ensure!(self.correction_epoch().await? <= work.correction_epoch, Doubt::Corrected);
         Ok(())
+    }
+
+    async fn correction_epoch(&self) -> anyhow::Result<u64> {
+        let ask =
+            async || Ok(members::status(&mut Client::connect(&self.addr).await?).await?.correction_epoch);
+        patiently("cannot ask the nodes", ask).await
     }
 
     /// Catches up, and tries to switch in one pause. Returns an obstacle that may pass.

@@ -315,7 +315,7 @@ fn command_of(args: &UndoArgs, database: Option<Database>, after_ms: u64) -> Str
 
 /// Runs `restore`.
 pub async fn restore(addr: &Addr, args: UndoArgs, out: &mut Output) -> anyhow::Result<Exit> {
-    let (addr, budget) = &crate::pace::begin(addr, args.rate.pace);
+    let (addr, budget) = &crate::pace::begin(&addr.marking_relative(), args.rate.pace);
     let after_ms = args.at.resolve(Client::connect(addr).await?.time_ms().await?)?;
     // Under protocol 1 a share that is applied after `until_ms` would count as a later change, and stay.
     let mut unsettled = settle(addr, &args).await?;

@@ -75,6 +75,8 @@ pub struct Login {
     program: Option<&'static str>,
     /// Whether connections declare their requests as background work.
     is_background: bool,
+    /// Whether the records that connections read show which expiries are relative.
+    marks_relative: bool,
     #[doc(hidden)]
     pub surroundings: Option<Arc<dyn Surroundings>>,
 }
@@ -211,6 +213,12 @@ impl Login {
         Self { is_background: true, ..self.clone() }
     }
 
+    /// Returns the same login for work that copies records within a cluster, with the kind of each expiry.
+    #[must_use]
+    pub fn marking_relative(&self) -> Self {
+        Self { marks_relative: true, ..self.clone() }
+    }
+
     /// Returns the same login for another program than `caskctl`.
     pub fn of_program(&self, name: &'static str) -> Self {
         Self { program: Some(name), ..self.clone() }
@@ -279,6 +287,10 @@ impl Login {
             let name =
                 redis::cmd("CLIENT").arg("SETNAME").arg(caskade_api::pacer::BACKGROUND_CLIENT).to_owned();
             connection.send_packed_command(&name).await?;
+        }
+        if self.marks_relative {
+            // A node that lacks the command stores only one kind.
+            connection.send_packed_command(redis::cmd("CASK.EXPIRIES").arg("MARKED")).await?;
         }
         Ok(connection)
     }

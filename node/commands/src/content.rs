@@ -1,14 +1,15 @@
 //! Reads and builds a collection of any type by its [`Element`]s, for dumps, exports and imports.
 
 use bytes::Bytes;
-use caskade_engine::Record;
+use caskade_engine::{Record, expiry};
 use caskade_kv::collection::{Collection, Element, Head, Kind};
-use caskade_kv::{Correction, NewEntry, Stop};
+use caskade_kv::{Correction, NewEntry, Stop, marked_relative, unmarked};
 
 pub use crate::collections::elements::Elements;
 use crate::collections::elements::unfitting;
-use crate::hash::fields;
 pub use crate::hash::fields::fields_due_before;
+pub use crate::hash::schedule::have_same_shifts;
+use crate::hash::{fields, schedule};
 use crate::list::layout;
 
 /// Returns the elements of a collection, in an order in which [`add`] builds an equal one.
@@ -57,37 +58,69 @@ pub fn len(collection: &Collection<'_>) -> u64 {
     }
 }
 
-/// Returns the value of a record after a change of the times in its head, if it is a hash with deadlines.
-fn with_deadlines(value: &Bytes, user_flags: u64, change: impl FnOnce(&mut Head)) -> Bytes {
-    let head = (user_flags == Kind::Hash.flags()).then(|| Head::decode(value)).flatten();
-    let Some(mut head) = head.filter(|head| head.alarm_ms != 0) else { return value.clone() };
-    change(&mut head);
-    head.encode()
+/// Returns the head of a record, if it is that of a hash with deadlines.
+fn head_with_deadlines(value: &Bytes, user_flags: u64) -> Option<Head> {
+    (user_flags == Kind::Hash.flags()).then(|| Head::decode(value))?.filter(|head| head.alarm_ms != 0)
 }
 
-/// Returns the value of a record with Unix times, as programs outside the cluster get it.
-pub fn value_in_unix_time(value: &Bytes, user_flags: u64, correction: Correction) -> Bytes {
-    with_deadlines(value, user_flags, |head| {
-        fields::to_unix_time(&mut head.alarm_ms, &mut head.numbers, correction);
-    })
+/// The conversion of stored expiries to the Unix times that programs outside the cluster get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnixTimes {
+    correction: Correction,
+    marks_relative: bool,
 }
 
-/// Does the same for a whole record.
-pub fn in_unix_time(record: &Record, correction: Correction) -> Record {
-    Record {
-        value: record.value.as_ref().map(|value| value_in_unix_time(value, record.user_flags, correction)),
-        expiry_ms: correction.to_unix_ms(record.expiry_ms),
-        key: record.key.clone(),
-        ..*record
+impl UnixTimes {
+    /// Creates it. With `marks_relative`, a relative expiry is relative again after [`with_stored_times`].
+    pub fn new(correction: Correction, marks_relative: bool) -> Self {
+        // A node of peer protocol 6 would take the mark for a part of the time.
+        Self { correction, marks_relative: marks_relative && correction.stores_absolute }
+    }
+
+    /// Converts the expiry of a key.
+    pub fn of_expiry(self, expiry_ms: u64) -> u64 {
+        let unix_ms = self.correction.to_unix_ms(expiry_ms);
+        if self.marks_relative && expiry::unix_ms(expiry_ms).is_none() {
+            marked_relative(unix_ms)
+        } else {
+            unix_ms
+        }
+    }
+
+    /// Converts the value of a key.
+    pub fn of_value(self, value: &Bytes, user_flags: u64) -> Bytes {
+        let Some(mut head) = head_with_deadlines(value, user_flags) else { return value.clone() };
+        schedule::to_unix_time(&mut head.alarm_ms, &mut head.numbers, self.correction, self.marks_relative);
+        head.encode()
+    }
+
+    /// Converts a whole record.
+    pub fn of_record(self, record: &Record) -> Record {
+        Record {
+            value: record.value.as_ref().map(|value| self.of_value(value, record.user_flags)),
+            expiry_ms: self.of_expiry(record.expiry_ms),
+            key: record.key.clone(),
+            ..*record
+        }
     }
 }
 
-/// Returns the entry to store for one with Unix times.
-pub fn with_absolute_times(entry: &NewEntry, correction: Correction) -> NewEntry {
-    let change = |head: &mut Head| fields::to_absolute(&mut head.alarm_ms, &mut head.numbers, correction);
-    NewEntry {
-        value: with_deadlines(&entry.value, entry.user_flags, change),
-        expiry_ms: correction.absolute(entry.expiry_ms),
-        user_flags: entry.user_flags,
+/// Returns the entry to store for one with Unix times. They become absolute, unless they are marked.
+///
+/// # Errors
+/// The nodes cannot store it yet.
+pub fn with_stored_times(entry: &NewEntry, correction: Correction) -> Result<NewEntry, &'static str> {
+    let mut value = entry.value.clone();
+    if let Some(mut head) = head_with_deadlines(&value, entry.user_flags) {
+        schedule::to_stored(&mut head.alarm_ms, &mut head.numbers, correction).ok_or(
+            "ERR a hash with both relative and absolute expiries of fields needs peer protocol 7; nothing \
+             was written; finish the upgrade of this cluster, and unset protocol_max",
+        )?;
+        value = head.encode();
     }
+    let expiry_ms = match unmarked(entry.expiry_ms) {
+        unix_ms if unix_ms == entry.expiry_ms => correction.absolute(unix_ms),
+        unix_ms => correction.to_cluster_ms(unix_ms),
+    };
+    Ok(NewEntry { value, expiry_ms, user_flags: entry.user_flags })
 }

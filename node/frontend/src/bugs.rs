@@ -9,5 +9,7 @@ caskade_engine::planted_bugs! {
         ServesWithoutLease,
         /// R9: a change counts as written if its text equals that of the asked node, which may lag.
         EqualTextIsWritten,
+        /// A record does not show that its expiry is relative, so that of its copy steps with a correction.
+        CopiesAreAbsolute,
     }
 }

@@ -37,8 +37,8 @@ use crate::{NewEntry, Stop};
 
 /// Number of the trees of a collection. Those that its type does not use are empty, and take no byte.
 pub const TREES: usize = 6;
-/// Number of the numbers in a head.
-pub const NUMBERS: usize = 8;
+/// Number of the numbers in a head. Nodes of peer protocol 6 read eight.
+pub const NUMBERS: usize = 10;
 /// Size up to which leaves are filled by default, bytes. A head holds twice as much.
 pub const PAGE_BYTES: u32 = 2048;
 /// Smallest such size, bytes.

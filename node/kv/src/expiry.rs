@@ -96,6 +96,20 @@ impl Correction {
     }
 }
 
+/// The top 16 bits of a Unix time in a record of `CASK.*` that stands for a relative expiry.
+const RELATIVE_MARK: u64 = 0x4A5C << 48;
+const TIME_MASK: u64 = (1 << 48) - 1;
+
+/// Marks the Unix time of a relative expiry, so that it is relative again when it returns to a node.
+pub fn marked_relative(unix_ms: u64) -> u64 {
+    if (1..=TIME_MASK).contains(&unix_ms) { RELATIVE_MARK | unix_ms } else { unix_ms }
+}
+
+/// Returns the Unix time of an expiry in a record of `CASK.*`, [marked](marked_relative) or not.
+pub fn unmarked(expiry: u64) -> u64 {
+    if expiry & !TIME_MASK == RELATIVE_MARK { expiry & TIME_MASK } else { expiry }
+}
+
 #[inline]
 fn shifted(time_ms: u64, by_ms: i64) -> u64 {
     if by_ms == 0 || time_ms == 0 {

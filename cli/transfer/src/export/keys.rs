@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use caskade_api::databases::Databases;
-use caskade_commands::content::in_unix_time;
+use caskade_commands::content::UnixTimes;
 use caskade_commands::dump;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, all_partitions};
@@ -62,7 +62,7 @@ impl Keys {
             is_whole &= record.is_some();
             ensure!(is_whole || self.is_rescue, "the copy of the keys on this machine is damaged");
             let Some(record) = record.filter(|record| record.is_present(self.time_ms)) else { return Ok(()) };
-            take(self.database_of(&record.key), &in_unix_time(record, self.correction))
+            take(self.database_of(&record.key), &UnixTimes::new(self.correction, false).of_record(record))
         })?;
         bar.finish_and_clear();
         Ok(is_whole)

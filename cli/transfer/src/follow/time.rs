@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use caskade_engine::Record;
+use caskade_kv::unmarked;
 
 use crate::client::{Addr, Client};
 use crate::collections::head_of;
@@ -15,7 +16,7 @@ const SKEW_MS_MAX: u64 = 1000;
 
 /// Returns whether a time may have passed on a clock that is as good as the one of `now_ms`; 0 is never.
 pub(crate) fn is_due(time_ms: u64, now_ms: u64) -> bool {
-    (1..=now_ms + SKEW_MS_MAX).contains(&time_ms)
+    (1..=now_ms + SKEW_MS_MAX).contains(&unmarked(time_ms))
 }
 
 /// Returns whether the expiry of a key, or of its fields, explains that a server has changed its record.

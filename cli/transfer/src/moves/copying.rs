@@ -34,6 +34,8 @@ pub(super) struct Copying {
     pub(super) backlog: Backlog,
     /// Bytes of all keys that have arrived, with their pages.
     pub(super) bytes: Cell<u64>,
+    /// The epoch of the last correction of the clocks before the first pull.
+    pub(super) correction_epoch: u64,
 }
 
 /// One reading of all partitions.
@@ -49,7 +51,7 @@ impl Copying {
         // The past of other partitions does not matter: the spare database gets its keys after that pull.
         let place = |partition| Place { is_whole: copy.is_in(partition), ..Place::default() };
         let feed = patiently("cannot read the keys", async || Feed::new(addr, place).await).await?;
-        Ok(Self { feed, copy, backlog: Backlog::default(), bytes: Cell::new(0) })
+        Ok(Self { feed, copy, backlog: Backlog::default(), bytes: Cell::new(0), correction_epoch: 0 })
     }
 
     /// Returns the version of each partition up to which it is read, with commas between them.

@@ -147,7 +147,7 @@ async fn state_at(copies: &mut Copies, key: &Bytes, time_ms: u64) -> anyhow::Res
 
 /// Runs `key restore`.
 pub async fn restore_key(addr: &Addr, key: &OsStr, at: Moment, out: &mut Output) -> anyhow::Result<Exit> {
-    let key = key.as_encoded_bytes();
+    let (addr, key) = (&addr.marking_relative(), key.as_encoded_bytes());
     let now_ms = Client::connect(addr).await?.time_ms().await?;
     let (mut copies, stored) = (Copies::find(addr).await?, stored_key(addr, key).await?);
     let time_ms = match at {
@@ -209,7 +209,7 @@ async fn write_again(
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
     let expired = || {
-        let time = time_with_zone(record.expiry_ms);
+        let time = time_with_zone(caskade_kv::unmarked(record.expiry_ms));
         format!("the time to live of this version ended at {time}; nothing was changed")
     };
     if has_expired(record, now_ms) {

@@ -2,7 +2,7 @@
 
 use caskade_engine::Record;
 use caskade_kv::collection::bytes_in_pages;
-use caskade_kv::is_head;
+use caskade_kv::{is_head, unmarked};
 use serde_json::{Value, json};
 
 use crate::args::time_with_zone;
@@ -18,7 +18,7 @@ pub(super) const MOVES_ON: &str =
     "a time ago moves on, and may lie after the change that you want to undo; choose an earlier time";
 
 pub(super) fn has_expired(record: &Record, now_ms: u64) -> bool {
-    record.value.is_some() && record.expiry_ms != 0 && record.expiry_ms <= now_ms
+    record.value.is_some() && (1..=now_ms).contains(&unmarked(record.expiry_ms))
 }
 
 /// Describes a history that is complete since this time; `None`: there is none.

@@ -23,7 +23,7 @@ pub use self::encode::{Encoder, version_for, weight};
 use crate::arguments::{Unit, arg, integer, is, ok, syntax_error};
 use crate::collections::elements::unfitting;
 use crate::content;
-use crate::hash::fields;
+use crate::hash::schedule;
 use crate::row::*;
 
 /// Upper bound of the bytes of a payload: that of a string.
@@ -91,7 +91,7 @@ fn dump(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
         return Ok(Reply::Bulk(payload::encode(&entry.value, entry.user_flags).into()));
     };
     let mut collection = view.open_or_create(key, kind)?;
-    fields::to_unix_time(&mut collection.alarm_ms, &mut collection.numbers, view.correction());
+    schedule::to_unix_time(&mut collection.alarm_ms, &mut collection.numbers, view.correction(), false);
     let len = content::len(&collection);
     if len > ELEMENTS_MAX
         || collection.bytes() > RESTORED_BYTES_MAX

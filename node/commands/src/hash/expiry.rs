@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use caskade_kv::collection::Collection;
-use caskade_kv::{Correction, Event, Reply, Stop, View};
+use caskade_kv::{Event, Reply, Stop, View};
 
+use super::fields::Now;
 use super::options::{self, Change, Options, plain_fields};
 use super::{fields, value_reply};
 use crate::arguments::{Unit, arg, number};
@@ -13,37 +14,14 @@ const NO_FIELD: Reply = Reply::Integer(-2);
 /// The reply for a field without a deadline.
 const NO_DEADLINE: Reply = Reply::Integer(-1);
 
-/// The time of a command.
-#[derive(Clone, Copy)]
-struct Now {
-    cluster_ms: u64,
-    correction: Correction,
-}
-
-impl Now {
-    fn of(view: &View<'_>) -> Self {
-        Self { cluster_ms: view.now_ms(), correction: view.correction() }
-    }
-
-    /// Returns whether a new expiry of a field has passed.
-    fn has_passed(self, hash: &mut Collection<'_>, expiry_ms: u64) -> Result<bool, Stop> {
-        let at_ms = fields::comparable(hash, expiry_ms, self.correction);
-        let now_ms = fields::comparable(hash, self.cluster_ms, self.correction);
-        fields::clear_way(hash, at_ms, now_ms)?;
-        Ok(fields::is_past(hash, at_ms, now_ms))
-    }
-}
-
 /// Changes the deadline of a live field, or removes the field if the new one is past. Returns the event of
 /// what has changed.
 fn apply(hash: &mut Collection<'_>, name: &[u8], change: Change, now: Now) -> Result<Option<Event>, Stop> {
     match change {
         Change::Keep => Ok(None),
         Change::Remove => Ok(fields::persist(hash, name)?.then_some(Event::HPersist)),
-        Change::To(at_ms) if now.has_passed(hash, at_ms)? => {
-            fields::remove(hash, name).map(|_| Some(Event::HDel))
-        }
-        Change::To(at_ms) => fields::expire(hash, name, at_ms, now.correction).map(|()| Some(Event::HExpire)),
+        Change::To(at_ms) if fields::expire(hash, name, at_ms, now)? => Ok(Some(Event::HExpire)),
+        Change::To(_) => fields::remove(hash, name).map(|_| Some(Event::HDel)),
     }
 }
 
@@ -76,10 +54,8 @@ pub(super) fn hexpire(args: &[Bytes], view: &mut View<'_>, unit: Unit) -> Result
         if fields::get(hash, name)?.is_none() {
             return Ok((NO_FIELD, None));
         }
-        let former_ms = fields::deadline(hash, name)?;
-        if condition.is_some_and(|condition| {
-            !condition.allows(former_ms, fields::comparable(hash, at_ms, now.correction))
-        }) {
+        let former_ms = fields::deadline(hash, name)?.map(|former_ms| now.correction.due_ms(former_ms));
+        if condition.is_some_and(|condition| !condition.allows(former_ms, now.correction.due_ms(at_ms))) {
             return Ok((number(0), None));
         }
         let event = apply(hash, name, Change::To(at_ms), now)?;

@@ -4,6 +4,7 @@ mod expiry;
 pub(crate) mod fields;
 pub(crate) mod options;
 mod order;
+pub(crate) mod schedule;
 #[cfg(test)]
 mod tests;
 

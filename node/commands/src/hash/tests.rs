@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use caskade_kv::answer_alarm;
-use caskade_kv::{At, Correction, Effect, Entry, Failure, Reply, Tuning, conclude_with};
+use caskade_kv::{At, Correction, Effect, Entry, Failure, NewEntry, Reply, Tuning, conclude_with};
 use proptest::prelude::*;
 
+use crate::content::{UnixTimes, with_stored_times};
 use crate::testing::{Store, shown};
 
 /// Values and deadlines by name.
@@ -96,7 +97,7 @@ fn ahead(ahead_ms: i64) -> Correction {
 fn move_to_other_clock(store: &mut Store, model: &mut Model, by: Correction) {
     store.now_ms = by.to_unix_ms(store.now_ms);
     for entry in store.entries.values_mut() {
-        entry.value = crate::content::value_in_unix_time(&entry.value, entry.user_flags, by);
+        entry.value = UnixTimes::new(by, false).of_value(&entry.value, entry.user_flags);
         entry.expiry_ms = by.to_unix_ms(entry.expiry_ms);
     }
     model.values_mut().filter_map(|field| field.1.as_mut()).for_each(|ms| *ms = by.to_unix_ms(*ms));
@@ -232,7 +233,7 @@ fn absolute_deadlines_keep_their_time_at_a_correction_and_relative_ones_their_le
     store.correction = ahead(3000);
     assert_eq!(store.show("HPTTL relative FIELDS 2 a b"), "[5000 5000]");
     assert_eq!(store.show("HPEXPIRETIME absolute FIELDS 2 a b"), "[7000 7000]");
-    assert_eq!(store.show("HPEXPIRETIME mixed FIELDS 2 a b"), "[6500 7000]");
+    assert_eq!(store.show("HPEXPIRETIME mixed FIELDS 2 a b"), "[8500 7000]");
 
     store.run("HPERSIST mixed FIELDS 2 a b");
     store.run("HPEXPIRE mixed 4000 FIELDS 1 a");
@@ -256,4 +257,79 @@ fn fields_that_died_before_the_clocks_were_set_back_stay_dead_and_kill_no_other(
     assert_eq!(store.show("HPEXPIRE k 500 FIELDS 1 kept"), "[1]");
     assert_eq!(store.show("HGETALL k"), "{kept: v}");
     assert_eq!(store.show("HPTTL k FIELDS 1 kept"), "[500]");
+}
+
+/// Passes all records through the form that `CASK.*` gives them, and checks that they would get it again.
+fn copy_by_records(store: &mut Store, marks_relative: bool) {
+    let times = UnixTimes::new(store.correction, marks_relative);
+    for entry in store.entries.values_mut().filter(|entry| entry.user_flags != 0) {
+        let value = times.of_value(&entry.value, entry.user_flags);
+        let outside = NewEntry { value, user_flags: entry.user_flags, expiry_ms: 0 };
+        entry.value = with_stored_times(&outside, store.correction).unwrap().value;
+        assert_eq!(times.of_value(&entry.value, entry.user_flags), outside.value);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+
+    /// The model has the cluster time of a relative deadline, and the Unix time of an absolute one.
+    #[test]
+    fn each_field_keeps_the_kind_of_its_deadline_through_corrections(
+        steps in prop::collection::vec((0..8u8, 0..80u64, 1..40u64, 1..9u64), 1..60),
+    ) {
+        let mut store = Store { correction: ahead(0), ..store(64) };
+        let mut model = BTreeMap::<String, (bool, u64)>::new();
+        for (choice, first, count, length_ms) in steps {
+            let names = Vec::from_iter((first..first + count).map(|number| format!("f{number}")));
+            let (pairs, unix_ms) = (names.join(" v "), store.correction.to_unix_ms(store.now_ms));
+            match choice {
+                0..4 => {
+                    let is_absolute = choice < 2;
+                    let end_ms = length_ms + if is_absolute { unix_ms } else { store.now_ms };
+                    let (option, time) = if is_absolute { ("PXAT", end_ms) } else { ("PX", length_ms) };
+                    store.run(&format!("HSETEX k {option} {time} FIELDS {count} {pairs} v"));
+                    model.extend(names.into_iter().map(|name| (name, (is_absolute, end_ms))));
+                }
+                4 => {
+                    // A deadline among those of dead fields would become relative.
+                    while answer(&mut store).is_some() {}
+                    store.correction = ahead(store.correction.ahead_ms + length_ms.cast_signed() - 5);
+                }
+                5 => copy_by_records(&mut store, true),
+                6 => {
+                    store.run(&format!("HDEL k {}", names.join(" ")));
+                    model.retain(|name, _| !names.contains(name));
+                }
+                _ => store.now_ms += length_ms / 2,
+            }
+            let unix_ms = store.correction.to_unix_ms(store.now_ms);
+            let now_ms = |is_absolute| if is_absolute { unix_ms } else { store.now_ms };
+            model.retain(|_, (is_absolute, end_ms)| *end_ms > now_ms(*is_absolute));
+            let left = model.iter().map(|(name, (kind, end_ms))| (name, end_ms - now_ms(*kind)));
+            for (name, left_ms) in Vec::from_iter(left) {
+                prop_assert_eq!(store.show(&format!("HPTTL k FIELDS 1 {name}")), format!("[{left_ms}]"));
+            }
+            prop_assert_eq!(store.show("HLEN k"), model.len().to_string());
+        }
+        store.now_ms += 1000;
+        while answer(&mut store).is_some() {}
+        prop_assert!(store.get("k").is_none());
+    }
+}
+
+#[test]
+fn unmarked_record_makes_deadlines_absolute_unless_the_hash_has_both_kinds() {
+    let mut store = Store { correction: ahead(1000), ..store(64) };
+    store.run("HSETEX relative PX 5000 FIELDS 1 a 1");
+    store.run("HSETEX mixed PX 5000 FIELDS 1 a 1");
+    store.run("HSETEX mixed PXAT 8000 FIELDS 1 b 1");
+    copy_by_records(&mut store, false);
+    store.correction = ahead(3000);
+    assert_eq!(store.show("HPTTL relative FIELDS 1 a"), "[3000]");
+    assert_eq!(store.show("HPTTL mixed FIELDS 2 a b"), "[5000 4000]");
+
+    let Entry { value, user_flags, .. } = store.entries[&b"mixed"[..]].clone();
+    let refusal = with_stored_times(&NewEntry { value, user_flags, expiry_ms: 0 }, Correction::NONE);
+    assert!(refusal.is_err_and(|text| text.contains("needs peer protocol 7")));
 }

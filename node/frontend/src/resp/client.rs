@@ -91,6 +91,8 @@ pub(super) struct Client {
     pub(super) follows_writes: bool,
     /// Whether its reads shall not count as uses of their keys (CLIENT NO-TOUCH).
     pub(super) no_touch: bool,
+    /// Whether the records that it reads show which expiries are relative (CASK.EXPIRIES).
+    pub(super) marks_relative: bool,
     /// Whether that applies to the running command. No other command is in flight then.
     pub(super) is_untouched: bool,
     pub(super) order: Order,
@@ -146,6 +148,7 @@ impl Client {
             readonly: false,
             follows_writes: false,
             no_touch: false,
+            marks_relative: false,
             is_untouched: false,
             order: Order::default(),
             blocked: None,

@@ -42,7 +42,7 @@ impl Early {
             // Clients ignore its error, and then learn the cause from their first command.
             "client|setinfo" => Self::Other,
             _ if command.has(flags::LOADING) && command.group != "caskade"
-                || ["client", "config", "cask.order"].contains(&command.name) =>
+                || ["client", "config", "cask.order", "cask.expiries"].contains(&command.name) =>
             {
                 Self::Handshake(args.from(0).map(<[u8]>::to_vec).collect())
             }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use caskade_api::advice::MORE_COPIES;
 use caskade_api::dump;
 use caskade_base::exchange::abandoned;
-use caskade_commands::content::value_in_unix_time;
+use caskade_commands::content::UnixTimes;
 use caskade_kv::collection::{Head, Kind};
 use caskade_kv::{
     ActionError, Answer, Correction, Entry, Failure, Meta, Outcome, Reply, Stop, digest, is_head,
@@ -178,7 +178,7 @@ pub(super) enum Shape {
     /// The value and its version plus this offset, or null (CASK.GETV).
     Versioned(u64),
     /// Value, version, expiry and flags, or null (CASK.RECORD).
-    Record(Correction),
+    Record(UnixTimes),
     /// The written version plus this offset, or null (CASK.CAS).
     NewVersion(u64),
     /// The new number and the one that was added (INCREX).
@@ -302,7 +302,7 @@ pub(super) fn encode_one(answer: Answer, shape: Shape, to: &mut Encoder<'_>, tal
             count_read(false, tally);
             to.null()
         }
-        (Shape::Record(correction), Outcome::Entry(found)) => encode_record(found.as_ref(), correction, to),
+        (Shape::Record(times), Outcome::Entry(found)) => encode_record(found.as_ref(), times, to),
         (shape, Outcome::Entry(Some(entry))) => {
             count_read(true, tally);
             encode_entry(&entry, shape, to);
@@ -457,11 +457,11 @@ fn shown(version: u64, offset: u64) -> i64 {
     if version == 0 { 0 } else { version.wrapping_add(offset).cast_signed() }
 }
 
-fn encode_record(found: Option<&Entry>, correction: Correction, to: &mut Encoder<'_>) {
+fn encode_record(found: Option<&Entry>, times: UnixTimes, to: &mut Encoder<'_>) {
     let Some(entry) = found else { return to.null() };
     to.array(4);
-    to.bulk(&value_in_unix_time(&entry.value, entry.user_flags, correction));
-    let expiry_ms = correction.to_unix_ms(entry.expiry_ms);
+    to.bulk(&times.of_value(&entry.value, entry.user_flags));
+    let expiry_ms = times.of_expiry(entry.expiry_ms);
     [entry.version, expiry_ms, entry.user_flags].iter().for_each(|it| to.integer(it.cast_signed()));
 }
 

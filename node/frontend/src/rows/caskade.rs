@@ -36,6 +36,9 @@ rows! {
         .docs("node", "Makes a node hand over every partition of which it is primary."),
     cask::events => spec("cask.events", -1, GROUP, OF_ADMIN).of(Node)
         .docs("[count]", "Returns the latest events of this node, as JSON."),
+    changes::expiries => spec("cask.expiries", 2, GROUP, NOSCRIPT | NO_MULTI | LOADING | STALE | FAST)
+        .acl(acl::READ).of(Connection)
+        .docs("PLAIN|MARKED", "Sets whether the records that this connection reads mark relative expiries."),
     cask::figures => spec("cask.figures", -1, GROUP, OF_ADMIN).of(Node)
         .docs("[SECONDS|MINUTES]", "Returns the load of this node in the last minutes or hours, as JSON."),
     cask::files => spec("cask.files", 1, GROUP, OF_ADMIN).of(Node)

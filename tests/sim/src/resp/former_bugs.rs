@@ -119,6 +119,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     ClusterBug::OlderCopyReplacesNewer => restores::restore_is_noticed_after_a_rebuild,
     DataBug::StrayPopReturns => restores::base_of_a_takeover_has_a_pop_that_the_others_lack,
     ClusterBug::ClocksStayUncorrected => clocks::wall_clocks_are_set_one_after_the_other,
+    FrontEndBug::CopiesAreAbsolute => clocks::expiries_of_both_kinds_meet_corrections,
     TransferBug::FinishPastHeldWriters => standby::move_holds_the_writers_during_finish,
     TransferBug::PushesIdleTombstones => standby::database_moves_and_returns_between_two_pulls,
     TransferBug::NewPasswordAtRetry => standby::answer_to_the_creation_of_the_user_is_lost,

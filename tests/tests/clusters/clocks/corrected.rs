@@ -3,6 +3,7 @@
 
 mod during_copy;
 mod earlier;
+mod kinds;
 
 use std::path::PathBuf;
 use std::process::Command;

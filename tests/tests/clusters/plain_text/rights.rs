@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use super::{LIMIT, ask, caskctl};
 
 /// The forms of `CASK.*` that `+@read` allows. None of them changes anything.
-const READING: &str = "BACKUP|CHANGES 0 FROM 0|GETV k|HISTORY KEY k|HISTORY GET k 1|\
+const READING: &str = "BACKUP|CHANGES 0 FROM 0|EXPIRIES PLAIN|GETV k|HISTORY KEY k|HISTORY GET k 1|\
     HISTORY CHANGED 0 0 1 k 0|MOMENT TAKE|MOMENT READ 1 0 0|MOMENT END 1|PREFIX k|RANGE a z|\
     HISTORY PAGES 0 1 1 0 0|RECORD k|DATABASES|DATABASES LIMITS|CLUSTER NODES|CLUSTER GETKEYSINSLOT 0 1";
 /// The forms that change keys: `+@write` allows them.

@@ -28,17 +28,17 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use caskade_base::id::Partition;
-use caskade_commands::content::in_unix_time;
+use caskade_commands::content::UnixTimes;
 use caskade_data::{ChangesQuery, NewRecords};
 use caskade_engine::cold::Portion;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::tree_of;
 use caskade_engine::{ContentSum, Record};
-use caskade_kv::Correction;
 use caskade_kv::collection::{add_content, needs_types};
 
 use super::context::{Context, Handled, later};
 use super::errors::{integer, syntax_error, timeout};
+use crate::bugs::FrontEndBug;
 use crate::resp::encoder::Encoder;
 use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
@@ -103,6 +103,8 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     }
     let readonly = context.client.readonly && query.wait_ms == 0;
     let (plane, mut room) = (context.server.plane.clone(), context.room());
+    // A sum leaves out the keys that have expired, so it needs plain times.
+    let marks_relative = context.client.marks_relative && !wants_sums;
     let found = async move {
         let of_copy = if readonly { plane.walker().changes_of_copy(query).await? } else { None };
         let mut found = match of_copy {
@@ -118,7 +120,7 @@ pub(super) fn changes(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             return Err(NEEDS_TYPES.into());
         }
         let correction = plane.correction();
-        to_unix_time(&mut found.records, correction);
+        to_unix_time(&mut found.records, UnixTimes::new(correction, marks_relative));
         Ok::<_, Refusal>((found, correction.to_unix_ms(plane.cluster_ms())))
     };
     if wants_sums {
@@ -194,8 +196,24 @@ fn write(found: NewRecords, to: &mut Encoder<'_>) {
 }
 
 /// Gives records the times that programs outside the cluster know.
-pub(super) fn to_unix_time<'r>(records: impl IntoIterator<Item = &'r mut Record>, correction: Correction) {
-    records.into_iter().for_each(|record| *record = in_unix_time(record, correction));
+pub(super) fn to_unix_time<'r>(records: impl IntoIterator<Item = &'r mut Record>, times: UnixTimes) {
+    records.into_iter().for_each(|record| *record = times.of_record(record));
+}
+
+/// Returns the conversion of expiries that the connection has chosen.
+pub(super) fn unix_times(context: &Context<'_>) -> UnixTimes {
+    let marks_relative = context.client.marks_relative && !FrontEndBug::CopiesAreAbsolute.is_planted();
+    UnixTimes::new(context.server.plane.correction(), marks_relative)
+}
+
+/// `CASK.EXPIRIES PLAIN|MARKED`
+pub(super) fn expiries(context: &mut Context<'_>, args: Args<'_>) -> Handled {
+    context.client.marks_relative = match &args.get(1).to_ascii_lowercase()[..] {
+        b"plain" => false,
+        b"marked" => true,
+        _ => return Err(syntax_error()),
+    };
+    context.ok()
 }
 
 /// Writes a record: key, value, version, expiry, flags.

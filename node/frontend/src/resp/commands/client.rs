@@ -67,6 +67,7 @@ pub(super) fn reset(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     client.registered.show_database(0);
     client.readonly = false;
     client.no_touch = false;
+    client.marks_relative = false;
     client.order.is_wanted = context.server.ordered_pipelines;
     client.queue = None;
     client.watched = Default::default();

@@ -27,7 +27,7 @@ use caskade_engine::spaces::TreeId;
 use caskade_engine::{HEAD, Record};
 use caskade_kv::refusals::Refused;
 
-use super::changes::{NEEDS_TYPES, check_strings_only, partition, to_unix_time, write_record};
+use super::changes::{NEEDS_TYPES, check_strings_only, partition, to_unix_time, unix_times, write_record};
 use super::context::{Context, Handled, later};
 use super::{databases, whole};
 use crate::resp::encoder::Encoder;
@@ -79,13 +79,13 @@ fn is_head(record: &Record) -> bool {
 fn get(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> Handled {
     let [knows_types] = options(args, 4, ["types"])?;
     let (key, version, mut room) = (stored_key(context, args.get(2))?, number(args.get(3))?, context.room());
-    let correction = context.server.plane.correction();
+    let times = unix_times(context);
     let found = async move {
         let mut found = Arc::clone(&look_back).record(key, version).await?;
         if let Some(record) = &mut found {
             whole::of_former(&look_back, record).await?;
         }
-        to_unix_time(&mut found, correction);
+        to_unix_time(&mut found, times);
         if !knows_types && found.as_ref().is_some_and(|record| is_head(record) || is_reserved(&record.key)) {
             return Err(NEEDS_TYPES.into());
         }
@@ -104,7 +104,7 @@ fn changed(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> H
     if !knows_types {
         check_strings_only(context, partition)?;
     }
-    let correction = context.server.plane.correction();
+    let (correction, times) = (context.server.plane.correction(), unix_times(context));
     let question = ChangedKeys {
         after_ms: correction.to_cluster_ms(number(args.get(3))?),
         until_ms: correction.to_cluster_ms(number(args.get(4))?),
@@ -123,7 +123,7 @@ fn changed(context: &Context<'_>, look_back: Arc<LookBack>, args: Args<'_>) -> H
             key.key.len() + key.then.as_ref().map_or(0, |record| record.stored_bytes() as usize)
         };
         room.take(page.keys.iter().map(bytes).chain(later.iter().map(Bytes::len)).sum())?;
-        to_unix_time(page.keys.iter_mut().filter_map(|key| key.then.as_mut()), correction);
+        to_unix_time(page.keys.iter_mut().filter_map(|key| key.then.as_mut()), times);
         Ok((since_ms.map(|ms| correction.to_unix_ms(ms)), page, names_later.then_some(later)))
     };
     later(context, found, write_changed)

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use caskade_data::{Moment, MomentPage};
 use caskade_engine::Record;
 
-use super::changes::{partition, to_unix_time, write_record};
+use super::changes::{partition, to_unix_time, unix_times, write_record};
 use super::context::{Context, Handled, later};
 use super::errors::integer;
 use crate::resp::encoder::Encoder;
@@ -26,14 +26,14 @@ const USAGE: &str = "ERR CASK.MOMENT takes TAKE, READ id partition version, or E
 pub(super) fn moment(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let moments = Arc::clone(context.server.plane.moments());
     let (what, mut room) = (args.get(1).to_ascii_lowercase(), context.room());
-    let correction = context.server.plane.correction();
+    let (correction, times) = (context.server.plane.correction(), unix_times(context));
     match (&what[..], args.len()) {
         (b"take", 2) => {
             let id = context.server.random() >> 1;
             let moment = async move {
                 let mut moment = moments.take(id).await?;
                 moment.time_ms = correction.to_unix_ms(moment.time_ms);
-                to_unix_time(&mut moment.completions, correction);
+                to_unix_time(&mut moment.completions, times);
                 Ok(moment)
             };
             later(context, moment, write_moment)
@@ -43,7 +43,7 @@ pub(super) fn moment(context: &mut Context<'_>, args: Args<'_>) -> Handled {
                 (number(args.get(2))?, partition(args.get(3))?, number(args.get(4))?);
             let page = async move {
                 let mut page = moments.read(id, partition, after).await?;
-                to_unix_time(&mut page.records, correction);
+                to_unix_time(&mut page.records, times);
                 room.take(page.records.iter().map(|record| record.stored_bytes() as usize).sum())?;
                 Ok(page)
             };

@@ -4,14 +4,12 @@
 
 use caskade_kv::Action;
 
+use super::changes::unix_times;
 use super::context::{Context, Handled, Reply};
 use crate::resp::parser::Args;
 use crate::resp::reply::Shape;
 
 /// `CASK.RECORD key`
 pub(super) fn record(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    Ok(Reply::One(
-        context.submit(args.bytes(1), Action::ReadWhole),
-        Shape::Record(context.server.plane.correction()),
-    ))
+    Ok(Reply::One(context.submit(args.bytes(1), Action::ReadWhole), Shape::Record(unix_times(context))))
 }

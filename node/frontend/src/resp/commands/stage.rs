@@ -129,7 +129,7 @@ fn head(context: &Context<'_>, args: Args<'_>, at: usize) -> Result<NewEntry, Re
     if !has_pages(context, &entry)? {
         return Err("ERR the collection has no pages; nothing was written; use CASK.LOAD".into());
     }
-    Ok(caskade_commands::content::with_absolute_times(&entry, context.server.plane.correction()))
+    Ok(caskade_commands::content::with_stored_times(&entry, context.server.plane.correction())?)
 }
 
 fn number(text: &[u8]) -> Result<u64, Refusal> {

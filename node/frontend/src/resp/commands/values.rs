@@ -1,7 +1,7 @@
 //! Commands that move, copy and describe whole keys.
 
 use caskade_commands::arguments::Unit;
-use caskade_commands::content::with_absolute_times;
+use caskade_commands::content::with_stored_times;
 use caskade_engine::USER_FLAGS_MAX;
 use caskade_kv::{Action, Condition, ExpiryPolicy, NewEntry, Step};
 
@@ -83,7 +83,7 @@ pub(super) fn load(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         let user_flags = number(at + 2)?.ok().filter(is_known).ok_or("ERR flags are a number of 38 bits")?;
         let entry = NewEntry { value: args.bytes(at + 3), user_flags, expiry_ms };
         super::stage::check_loaded(context, &entry)?;
-        Ok((args.bytes(at), with_absolute_times(&entry, correction)))
+        Ok((args.bytes(at), with_stored_times(&entry, correction)?))
     };
     let entries = (2..args.len()).step_by(4).map(entry).collect::<Result<_, Refusal>>()?;
     Ok(Reply::One(context.submit_step(Step::Load { entries, replace }), Shape::Number))

@@ -18,8 +18,6 @@ const ELEMENTS: usize = 0;
 const DEADLINES: usize = 1;
 /// The tree in which a hash of few short fields keeps their order.
 const ORDER: usize = 3;
-/// The number in a hash's head that is added to its deadlines.
-const SHIFT: usize = 3;
 
 fn name(element: &Element) -> Bytes {
     match element {
@@ -65,9 +63,7 @@ fn prune_hash(pair: &mut Pair<'_>) -> Result<(), Whole> {
         return require(has_order(&pair.old.content) && keeps_order(pair)?);
     }
     // A correction of the source's clocks moves all deadlines, and changes no page.
-    let old = &pair.old.content;
-    let new = &pair.new.content;
-    require(old.alarm_ms == 0 || new.alarm_ms == 0 || old.numbers[SHIFT] == new.numbers[SHIFT])?;
+    require(content::have_same_shifts(&pair.old.content, &pair.new.content))?;
     let mut whole = pair.reopened()?;
     whole.prune(DEADLINES)?;
     whole.check_size(&[DEADLINES])?;
