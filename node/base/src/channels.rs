@@ -235,6 +235,21 @@ impl Channels {
         self.0.lock().reached(message.sharded, &message.channel).for_each(|(_, inbox)| inbox.end());
     }
 
+    /// Ends the subscribers that a message may reach if its channel has this prefix, and is not sharded.
+    pub fn end_receivers_under(&self, prefix: &[u8]) {
+        let may_match = |topic: &Topic| match topic {
+            Topic::Shard(_) => false,
+            Topic::Channel(name) => name.starts_with(prefix),
+            Topic::Pattern(pattern) => {
+                let literal = pattern.iter().take_while(|byte| !br"*?[\".contains(byte));
+                literal.zip(prefix).all(|(one, other)| one == other)
+            }
+        };
+        let subscriptions = self.0.lock();
+        let reached = subscriptions.by_topic.iter().filter(|(topic, _)| may_match(topic));
+        reached.flat_map(|(_, inboxes)| inboxes.values()).for_each(|inbox| inbox.end());
+    }
+
     /// Ends the subscribers that may have missed a message which was published `age` ago.
     pub fn end_subscribers(&self, age: Duration) {
         let (now, subscriptions) = (Instant::now(), self.0.lock());

@@ -55,6 +55,7 @@ impl Lifecycle {
     async fn dismiss(self: Arc<Self>, id: NodeId, mut states: watch::Receiver<Arc<ClusterState>>) {
         drop(tokio::time::timeout(CONNECTIONS_TIMEOUT, self.dismissal.has_begun.closed()).await);
         self.plane.finish_clients().await;
+        self.plane.finish_messages().await;
         self.dismissal.is_done.store(true, Ordering::Release);
         let stays = states
             .wait_for(|it| !it.placement.leaving.contains(&id))

@@ -271,6 +271,7 @@ impl Node {
         self.host.supervisor().release();
         self.lifecycle.begin_stop();
         self.plane.stop_all(SETTLE_TIMEOUT).await;
+        self.plane.finish_messages().await;
         self.member.say_goodbye().await;
         self.plane.time().record();
         self.member.crashes.note_stop();

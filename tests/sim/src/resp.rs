@@ -51,7 +51,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 
-use self::messages::Messages;
+use self::messages::{Listener, Messages};
 use self::queue::Queues;
 use self::transactions::Transactions;
 use self::wire::{Site, any};
@@ -71,6 +71,9 @@ pub(crate) fn draw_settings(rng: &mut StdRng, settings: &mut Settings) {
     settings.max_pipeline = any(rng, &[2, settings.max_pipeline, settings.max_pipeline]);
     settings.request_timeout_ms =
         any(rng, &[300, 1_500, settings.request_timeout_ms, settings.request_timeout_ms]);
+    if rng.random_ratio(1, 4) {
+        settings.notify_keyspace_events = messages::events_of_strings();
+    }
 }
 
 /// The Redis clients of one simulation.
@@ -101,11 +104,16 @@ impl RespClients {
         if let Some((queues, messages)) = &others {
             tasks.push(tokio::spawn(queues.clone().produce(rng())));
             tasks.push(tokio::spawn(queues.clone().come_and_go(rng())));
-            tasks.push(tokio::spawn(messages.clone().publish(rng())));
+            tasks.extend([(); 2].map(|()| tokio::spawn(messages.clone().publish(rng()))));
             tasks.push(tokio::spawn(sweep::run(site.clone(), rng())));
             for is_second in [false, true] {
                 tokio::spawn(queues.clone().wait(rng(), is_second));
-                tokio::spawn(messages.clone().listen(rng(), is_second));
+            }
+            let of_events = messages.has_events().then_some(Listener::OfEvents);
+            for listener in
+                [Listener::Plain, Listener::Plain, Listener::Verifying].into_iter().chain(of_events)
+            {
+                tokio::spawn(messages.clone().listen(rng(), listener));
             }
             if rng().random_ratio(1, 3) {
                 tokio::spawn(queues.clone().stall(rng()));

@@ -142,3 +142,22 @@ fn subscribers_that_missed_messages_on_a_broken_link_are_closed() {
         scene.closed().map(drop)
     });
 }
+
+#[test]
+fn node_that_is_cut_off_acknowledges_no_message() {
+    with_own_network(builder(), LIMIT, async |cluster| {
+        let mut scene = Scene::new(cluster).await?;
+        let mut wire = Wire::connect(&cluster.node(scene.sending)?.addr())?;
+        for other in (0..3).filter(|other| *other != scene.sending) {
+            cluster.network_mut()?.cut(other, scene.sending)?;
+            cluster.network_mut()?.cut(scene.sending, other)?;
+        }
+        let reply = wire.ask(&["PUBLISH", "news", "x"])?;
+        ensure!(reply.error().is_some(), "a message that reaches no subscriber gets {reply:?}");
+        cluster.node_mut(scene.sending)?.kill9()?;
+        // Only the subscriber of events may have missed anything.
+        scene.subscribers.drain(..3);
+        ensure!(scene.closed()? == 1);
+        Ok(())
+    });
+}

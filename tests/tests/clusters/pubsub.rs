@@ -196,6 +196,30 @@ fn messages_reach_subscribers_on_all_nodes_in_order_also_while_a_node_dies() {
     });
 }
 
+#[test]
+fn subscribers_of_all_nodes_get_the_messages_of_all_nodes_in_one_order() {
+    const ROUNDS: u64 = 300;
+    with_cluster(Builder::new(3), LIMIT, async |cluster| {
+        let mut subscribers = block_in_place(|| subscribe(cluster))?;
+        let mut publishers: Vec<Wire> =
+            cluster.addrs().iter().map(|addr| Wire::connect(addr)).collect::<Result<_>>()?;
+        block_in_place(|| {
+            for round in 0..ROUNDS {
+                for (publisher, number) in publishers.iter_mut().zip(3 * round..) {
+                    publisher.send(format!("PUBLISH news {number}\r\n").as_bytes())?;
+                }
+                for publisher in &mut publishers {
+                    ensure!(publisher.read()? == Reply::Integer(3));
+                }
+                let order = |subscriber: &mut Wire| (0..3).map(|_| next(subscriber)).collect();
+                let orders: Vec<Vec<u64>> = subscribers.iter_mut().map(order).collect::<Result<_>>()?;
+                ensure!(orders.iter().all(|order| *order == orders[0]), "round {round}: {orders:?}");
+            }
+            Ok(())
+        })
+    });
+}
+
 fn subscribe(cluster: &Cluster) -> Result<Vec<Wire>> {
     let subscribers = cluster.addrs().into_iter().map(|addr| {
         let mut subscriber = Wire::connect(&addr)?;

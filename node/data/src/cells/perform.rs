@@ -62,7 +62,10 @@ impl Cells {
                     self.shared.notify(events);
                     reply.send(result);
                 }
-                PrimaryAction::Abandon(waiter) => waiter.reply.send(Err(role_lost())),
+                PrimaryAction::Abandon(Waiter { reply, events, .. }) => {
+                    self.shared.abandon_events(events);
+                    reply.send(Err(role_lost()));
+                }
                 PrimaryAction::Refuse(waiter) => {
                     waiter.reply.send(Err(self.shared.disks.refused(&self.shared.state(), self.shared.node)))
                 }

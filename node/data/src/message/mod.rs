@@ -28,7 +28,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use caskade_base::channels::Message;
 use caskade_base::databases::Namespace;
 use caskade_base::disk::DiskState;
-use caskade_base::id::{Epoch, Partition, Term};
+use caskade_base::id::{Epoch, NodeId, Partition, Term};
 use caskade_base::tracking::Invalidation;
 use caskade_engine::inheritance::{Extent, Offer, Rank};
 use caskade_engine::slots::all_partitions;
@@ -344,10 +344,16 @@ pub(super) enum Request {
     Bequeath { partition: Partition, term: Term, since_ms: u64, up_to: Option<u64> },
     /// A script that is going to write here has seen this time, in microseconds. Protocol 5.
     ShownTime(u64),
-    /// Concerns the messages of the sender's transactions. Protocol 5.
+    /// Concerns the messages of the sender. Protocol 5.
     Publisher(crate::subscribers::publishers::Notice),
     /// Execute a piece of a pipeline in a group of this node, with its receipt. Protocol 6.
     Delegate(Box<Once>),
+    /// Asks the broker to send messages to all nodes. Protocol 7.
+    Relay(Arc<crate::subscribers::batch::Batch>),
+    /// Messages from the broker of the state with this epoch. The answer has their counts. Protocol 7.
+    Relayed { epoch: Epoch, batch: Arc<crate::subscribers::batch::Batch> },
+    /// Passes an encoded request about messages on to a node that the sender may not reach. Protocol 7.
+    Via { to: NodeId, request: Bytes },
 }
 
 /// The partitions that a flush asks one node to empty.
@@ -445,6 +451,8 @@ pub(crate) enum Answer {
     Counts(Vec<u64>),
     /// To a round of `Capacity`.
     Capacity(Box<Report>),
+    /// To `Relay`.
+    Relayed(Box<crate::subscribers::batch::Relayed>),
 }
 
 /// A place in the commands that a node records for monitors.

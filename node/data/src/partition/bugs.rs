@@ -87,5 +87,13 @@ caskade_engine::planted_bugs! {
         StrayPopReturns,
         /// R30: the state does not show that an in-sync follower has the tail of a new primary.
         ForgetsInSyncHolder,
+        /// R36: each node relays its own messages, so subscribers get them in different orders.
+        EntryNodesRelay,
+        /// R36: a PUBLISH is acknowledged although a node has missed it, and only its sender knows that.
+        AcknowledgesUnsent,
+        /// R36: the subscribers of keyspace events stay connected when a primary fails before it sends one.
+        EventsDieSilently,
+        /// R36: a new node keeps its subscribers when a broker fails that has never known it.
+        BrokerHidesGap,
     }
 }

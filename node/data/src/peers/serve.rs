@@ -75,10 +75,6 @@ impl Plane {
                     plane.walker.local_count_of(partitions, counted).await
                 });
             }
-            Ok(Request::Publish(message)) => Answer::Count(self.shared.channels.deliver(message)),
-            Ok(Request::Announce { messages, places }) => {
-                Answer::Counts(self.shared.deliver_in_order(messages, &places))
-            }
             Ok(Request::Listen { session, prefixes }) => {
                 return self.shared.listeners.add(from, session, prefixes, reply);
             }
@@ -99,11 +95,29 @@ impl Plane {
                 return self.reconciler.return_history(from, (partition, term), (since_ms, up_to), reply);
             }
             Ok(Request::ShownTime(time_us)) => Answer::Count(self.shared.time.note_shown(time_us)),
-            Ok(Request::Publisher(notice)) => self.shared.receive_notice(from, notice),
             Ok(Request::Probe) => return self.shared.answer_probe(reply),
             Ok(Request::Damage { partitions }) => return self.healer.answer_damage(partitions, reply),
             Ok(Request::RemoveDamaged { records }) => return self.healer.answer_removal(records, reply),
             Ok(Request::Fetch { .. } | Request::Changes(_)) | Err(_) => self.shared.not_primary(),
+            Ok(request) => return self.on_request_about_clients(from, request, reply),
+        };
+        reply.send(wire::encode(&answer).into());
+    }
+
+    /// Answers the requests about subscribers.
+    fn on_request_about_clients(self: &Arc<Self>, from: NodeId, request: Request, reply: Responder) {
+        let answer = match request {
+            Request::Publish(message) => Answer::Count(self.shared.channels.deliver(message)),
+            Request::Announce { messages, places } => {
+                Answer::Counts(self.shared.deliver_in_order(messages, &places, false))
+            }
+            Request::Relay(batch) => return self.answer_later(reply, |plane| plane.shared.relay(&batch)),
+            Request::Relayed { epoch, batch } => {
+                Answer::Counts(self.shared.deliver_batch(from, epoch, &batch))
+            }
+            Request::Via { to, request } => return self.shared.pass_on(to, request, reply),
+            Request::Publisher(notice) => self.shared.receive_notice(from, notice),
+            _ => self.shared.not_primary(),
         };
         reply.send(wire::encode(&answer).into());
     }

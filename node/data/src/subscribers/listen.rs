@@ -155,9 +155,7 @@ impl Listener {
     /// Prepares for a newly committed state: keys whose primary it changes are invalidated before any client
     /// can read from the next one. [`Listener::end_change`] lets clients cache again.
     pub(crate) fn begin_change(&self, state: &ClusterState, incarnation: Incarnation) {
-        if self.shared.state().is_up(self.shared.node) && !state.is_up(self.shared.node) {
-            self.shared.end_listening();
-        }
+        self.shared.end_subscribers_of_failed(state);
         let mut sessions = self.sessions.lock();
         // Above the numbers of earlier processes of this node.
         sessions.newest = sessions.newest.max(incarnation << 32);

@@ -1,7 +1,8 @@
 //! Keyspace notifications: messages to the subscribers on all nodes about the events of published writes.
 //!
 //! Only the primary of a key sends them, once all copies have the write. A message reaches another node once
-//! at most, in the order of the events of its key; nothing waits for that.
+//! at most, in the order of the events of its key; nothing waits for that. So when a node fails, the others
+//! end all subscribers of events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +16,14 @@ use caskade_kv::{EventClasses, KeyEvent};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::publishers::Publishers;
+use super::batch::Outbox;
+use super::brokers::Broker;
+use super::publishers::{ChannelSet, Publishers};
 use crate::partition::DataBug;
 use crate::shared::Shared;
+
+/// The first bytes of the channels of all events.
+pub(super) const EVENTS_PREFIX: &[u8] = b"__key";
 
 /// The events that clients are notified of, for the keys that this node is primary of.
 #[derive(Debug, Default)]
@@ -27,6 +33,8 @@ pub struct Notifications {
     are_local: AtomicBool,
     /// The notifications and other messages that nodes have missed.
     pub(crate) gaps: Gaps,
+    pub(super) outbox: Outbox,
+    pub(super) broker: Broker,
 }
 
 impl Notifications {
@@ -38,6 +46,12 @@ impl Notifications {
     /// Replaces the selected events, for the operations that begin after it.
     pub fn select(&self, classes: EventClasses) {
         self.classes.store(classes.bits(), Ordering::Relaxed);
+    }
+
+    /// Returns whether nodes send events to each other, by the settings of this one.
+    pub(super) fn are_spread(&self) -> bool {
+        let classes = self.classes();
+        (classes.by_key() || classes.by_event()) && !self.are_local.load(Ordering::Relaxed)
     }
 
     /// Sets whether only the subscribers of this node get its events.
@@ -53,7 +67,7 @@ pub(crate) struct Gaps {
     pub(crate) missed: Mutex<BTreeMap<NodeId, Instant>>,
     /// The time of the newest message, and the state whose members have got it or have a gap.
     newest: Mutex<Option<(Instant, Arc<ClusterState>)>>,
-    /// Last reading of the monotonic clock with a lease; `None` once the node counts itself as cut off.
+    /// Last reading of the monotonic clock with a lease, or at which the node has counted itself as cut off.
     pub(crate) leased_at_ms: Mutex<Option<u64>>,
     /// The newest place of the delivered messages of recent keys. A key's hash selects its slot.
     pub(crate) places: Mutex<Vec<(u64, u64)>>,
@@ -89,7 +103,25 @@ impl Shared {
         if events.is_empty() {
             return;
         }
+        for message in self.messages_of(events) {
+            if self.notifications.are_local.load(Ordering::Relaxed) {
+                self.channels.deliver(message);
+            } else {
+                self.spread(message);
+            }
+        }
+    }
+
+    /// Ends the subscribers of the events of a write that the next primary may publish without them.
+    pub(crate) fn abandon_events(self: &Arc<Self>, events: Vec<KeyEvent>) {
+        if !events.is_empty() && self.notifications.are_spread() {
+            self.report_unsent(ChannelSet::of(&self.messages_of(events)));
+        }
+    }
+
+    fn messages_of(&self, events: Vec<KeyEvent>) -> Vec<Message> {
         let (classes, numbering) = (self.notifications.classes(), self.databases.present());
+        let mut messages = Vec::new();
         for (key, event) in events {
             let Some((number, key)) = numbering.place_of(&key).map(|(at, name)| (at, key.slice_ref(name)))
             else {
@@ -102,15 +134,10 @@ impl Shared {
             let name = Bytes::from_static(event.name().as_bytes());
             let by_key = classes.by_key().then(|| (channel("keyspace", number, &key), name.clone()));
             let by_event = classes.by_event().then(|| (channel("keyevent", number, &name), key));
-            for (channel, text) in by_key.into_iter().chain(by_event) {
-                let message = Message { sharded: false, channel, text };
-                if self.notifications.are_local.load(Ordering::Relaxed) {
-                    self.channels.deliver(message);
-                } else {
-                    self.spread(message);
-                }
-            }
+            let both = by_key.into_iter().chain(by_event);
+            messages.extend(both.map(|(channel, text)| Message { sharded: false, channel, text }));
         }
+        messages
     }
 
     /// Returns the other nodes that are up by the committed state.

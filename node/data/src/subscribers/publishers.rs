@@ -26,9 +26,9 @@ pub(crate) struct ChannelSet {
 }
 
 impl ChannelSet {
-    pub(crate) fn of(messages: &[Message]) -> Self {
+    pub(crate) fn of<'a>(messages: impl IntoIterator<Item = &'a Message>) -> Self {
         let mut set = Self::default();
-        messages.iter().for_each(|message| set.insert(message.sharded, &message.channel));
+        messages.into_iter().for_each(|message| set.insert(message.sharded, &message.channel));
         set
     }
 
@@ -50,7 +50,7 @@ impl ChannelSet {
         self.bytes = self.bytes.max(other.bytes);
     }
 
-    fn end_receivers(self, channels: &Channels) {
+    pub(super) fn end_receivers(self, channels: &Channels) {
         if self.is_all() {
             return channels.end_subscribers(std::time::Duration::ZERO);
         }
@@ -61,21 +61,23 @@ impl ChannelSet {
 }
 
 /// The incarnation of a member, and the epoch in which it has got its status.
-type Life = (Incarnation, Epoch);
+pub(crate) type Life = (Incarnation, Epoch);
 
-fn life_of(state: &ClusterState, node: NodeId) -> Option<Life> {
+pub(super) fn life_of(state: &ClusterState, node: NodeId) -> Option<Life> {
     state.member(node).map(|member| (member.announcement.incarnation, member.since))
 }
 
-/// A message of a node about its transactions.
+/// A message of a node about its messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Notice {
-    /// They may publish on these channels.
+    /// Its transactions may publish on these channels.
     Declare(Life, ChannelSet),
-    /// One has an unknown outcome, so its messages are not sent.
+    /// The receiver may have missed a message of these channels.
     Unsent(ChannelSet),
-    /// All have sent their messages, and no further one begins.
+    /// It has sent all messages and events, and stops.
     Goodbye,
+    /// It is the broker in the state of this epoch, and has reported its gaps. Protocol 7.
+    Greeting(Epoch),
 }
 
 /// The declarations of this node and of the others.
@@ -84,8 +86,10 @@ pub(crate) struct Publishers {
     /// The channels that the nodes of this state have confirmed.
     own: Mutex<Option<(Epoch, ChannelSet)>>,
     others: Mutex<BTreeMap<NodeId, (Life, ChannelSet)>>,
-    /// Each commit with messages holds a clone.
-    pub(crate) commits: Arc<()>,
+    /// The members that have said goodbye, and are still up.
+    stopping: Mutex<BTreeSet<NodeId>>,
+    /// Each commit holds a clone until it has sent its messages.
+    pub(super) commits: Arc<()>,
 }
 
 impl Publishers {
@@ -112,26 +116,45 @@ impl Publishers {
         }
     }
 
-    /// Returns the goodbye of this node, if it has declared channels and no commit is open.
-    pub(crate) fn goodbye(&self) -> Option<Notice> {
-        self.own.lock().take_if(|_| Arc::strong_count(&self.commits) == 1).map(|_| Notice::Goodbye)
+    /// Counts a commit with messages as open while the result lives.
+    pub(crate) fn open_commit(&self) -> Arc<()> {
+        Arc::clone(&self.commits)
     }
 
-    /// Follows the notice of a node.
-    pub(crate) fn receive(&self, from: NodeId, notice: Notice, channels: &Channels) {
+    /// Forgets the declarations of this node, unless a commit is open. Returns whether it may say goodbye.
+    pub(super) fn withdraw(&self) -> bool {
+        let mut own = self.own.lock();
+        let is_idle = Arc::strong_count(&self.commits) == 1;
+        own.take_if(|_| is_idle);
+        is_idle
+    }
+
+    /// Follows [`Notice::Declare`].
+    pub(super) fn add_declaration(&self, from: NodeId, life: Life, more: &ChannelSet, channels: &Channels) {
         let mut others = self.others.lock();
-        match notice {
-            Notice::Declare(life, more) => {
-                let (known, declared) = others.entry(from).or_default();
-                if *known < life {
-                    *known = life;
-                    std::mem::take(declared).end_receivers(channels);
-                }
-                declared.add(&more);
-            }
-            Notice::Unsent(unsent) => unsent.end_receivers(channels),
-            Notice::Goodbye => drop(others.remove(&from)),
+        let (known, declared) = others.entry(from).or_default();
+        if *known < life {
+            *known = life;
+            std::mem::take(declared).end_receivers(channels);
         }
+        declared.add(more);
+    }
+
+    /// Follows [`Notice::Goodbye`].
+    pub(super) fn note_goodbye(&self, from: NodeId) {
+        self.others.lock().remove(&from);
+        self.stopping.lock().insert(from);
+    }
+
+    /// Returns the nodes that have ended between two states without a goodbye. Forgets the other goodbyes.
+    pub(super) fn take_failed(&self, former: &ClusterState, state: &ClusterState) -> Vec<NodeId> {
+        let mut stopping = self.stopping.lock();
+        let has_failed = |node: &NodeId| {
+            // A node may skip states, and with them a whole life of another one.
+            let was_up = former.is_up(*node) || state.member(*node).is_some() && !state.is_up(*node);
+            life_of(former, *node) != life_of(state, *node) && !stopping.remove(node) && was_up
+        };
+        former.members.keys().copied().filter(has_failed).collect()
     }
 
     /// Ends the subscribers of the channels whose publishers have ended.

@@ -17,6 +17,7 @@ mod requests;
 mod restores;
 mod shared_state;
 mod standby;
+mod subscribers;
 mod two_disks;
 mod weak_sync;
 
@@ -82,7 +83,11 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::FirstNodeEvictsAll => requests::one_node_learns_of_a_lowered_limit_first,
     DataBug::ListsWithoutState => requests::new_node_lists_another_database,
     DataBug::DatesByGuess => requests::rebooted_node_with_a_wrong_clock_dies_at_a_pop,
-    DataBug::NewMemberMissesSilently => requests::node_publishes_before_it_knows_a_new_member,
+    DataBug::NewMemberMissesSilently => subscribers::broker_relays_before_it_knows_a_new_member,
+    DataBug::BrokerHidesGap => subscribers::broker_dies_before_it_knows_a_new_member,
+    DataBug::EntryNodesRelay => subscribers::two_nodes_publish_while_the_broker_stops,
+    DataBug::AcknowledgesUnsent => subscribers::node_is_cut_off_publishes_and_dies,
+    DataBug::EventsDieSilently => subscribers::primary_dies_before_its_event_arrives,
     DataBug::ConfirmsLoneWrite => lone_writes::follower_dies_before_scripts,
     DataBug::PauseKeepsNeededCopyOut => lone_writes::only_follower_is_cut_off_again_and_again,
     DataBug::UpkeepWritesAlone => lone_writes::upkeep_is_due_while_the_follower_is_away,

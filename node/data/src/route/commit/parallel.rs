@@ -21,6 +21,7 @@ use super::ordered::{Fate, Ordered};
 use super::rounds::{WAVE_KEYS, answers, is_settled, settle, settle_all};
 use super::two_phase::{DecisionQuestion, Firsts, Shares, Terms, in_doubt};
 use crate::partition::Awaits;
+use crate::subscribers::batch::ANSWER_TIMEOUT;
 
 /// Upper bound of the bytes of a share that votes. A larger one is not worth writing twice.
 const VOTE_BYTES_MAX: u64 = 1 << 20;
@@ -68,8 +69,10 @@ impl Committer {
         let Some(awaits) = self.collect_votes(id, (decider, &all), &mut shares, &mut terms).await? else {
             return Ok(None);
         };
-        if let Some(receivers) = terms.receivers.filter(|_| !planted(Mutation::UnlockBeforeMessages)) {
-            *receivers = self.shared.announce(terms.messages, &terms.places).await;
+        let has_messages = !terms.messages.is_empty() && !planted(Mutation::UnlockBeforeMessages);
+        if let Some(sending) = terms.sending.filter(|_| has_messages) {
+            let begun = self.shared.announce(terms.messages, &terms.places, terms.is_declared);
+            _ = timeout(ANSWER_TIMEOUT, sending.insert(begun)).await;
         }
         let mut firsts = Firsts::new();
         if awaits == Awaits::Decision {

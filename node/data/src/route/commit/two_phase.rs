@@ -75,8 +75,10 @@ pub(crate) struct Terms<'a> {
     pub(crate) messages: &'a [Message],
     /// Their place among those of other transactions: see `Request::Announce`.
     pub(crate) places: Vec<(u64, u64)>,
-    /// Gets the numbers of their subscribers, if the commit sends them. Otherwise the caller does.
-    pub(crate) receivers: Option<&'a mut Vec<u64>>,
+    /// Whether all nodes have the declaration of their channels.
+    pub(crate) is_declared: bool,
+    /// Gets their sending, if the commit begins it. Otherwise the caller does.
+    pub(crate) sending: Option<&'a mut Option<crate::subscribers::batch::Sending>>,
     /// Time for which the votes may take, and a list that gets the partitions whose votes took longer.
     pub(crate) patience: Option<(Duration, &'a mut Vec<Partition>)>,
     /// If present, a commit of one partition may end when it is ordered. This then gets its fate.

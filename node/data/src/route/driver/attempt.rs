@@ -17,7 +17,6 @@ use caskade_base::mutation::{Mutation, planted};
 use caskade_kv::{
     Action, ActionError, Entry, Failure, Operation, Outcome, Step, beyond_limit, check_not_refused,
 };
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::groups::Group;
@@ -350,18 +349,14 @@ impl Attempt<'_> {
         counts
     }
 
-    /// Gives the members their committed outcomes. Sends their messages, unless the commit has `receivers`.
-    pub(super) async fn conclude(
+    /// Gives the members their committed outcomes, and the numbers of the `receivers` of their messages.
+    pub(super) fn conclude(
         &self,
         mut results: Results,
         counts: Vec<usize>,
         outcomes: Outcomes,
-        mut receivers: Vec<u64>,
+        receivers: Vec<u64>,
     ) -> Results {
-        if receivers.is_empty() {
-            receivers =
-                join_all(messages_of(&results).into_iter().map(|it| self.driver.shared().publish(it))).await;
-        }
         let mut outcomes = outcomes.into_iter();
         let mut receivers = receivers.into_iter();
         for (done, count) in results.iter_mut().flatten().zip(counts) {

@@ -18,6 +18,8 @@ use crate::route::commit::hold::Hold;
 use crate::route::commit::ordered::Ordered;
 use crate::route::commit::rounds::WAVE_KEYS;
 use crate::route::commit::two_phase::Terms;
+use crate::subscribers::batch::sent;
+use crate::subscribers::publishers::ChannelSet;
 
 /// Factor of the patience for which votes may take. An abort wastes more than the end of a wait for locks.
 const VOTE_PATIENCES: u32 = 2;
@@ -148,18 +150,25 @@ impl Attempt<'_> {
         }
         effects.append(&mut receipts);
         let messages = messages_of(&results);
-        let mut receivers = Vec::new();
+        let shared = Arc::clone(&hold.committer.shared);
+        let open = (!messages.is_empty() && !effects.is_empty())
+            .then(|| shared.notifications.gaps.publishers.open_commit());
+        let (is_declared, mut sending) = (open.is_some() && shared.declare_channels(&messages).await, None);
         let only_reads = !self.workspace.lock().has_writing_step;
         let terms = Terms {
             remembers,
             only_reads,
             messages: &messages,
-            receivers: Some(&mut receivers),
+            is_declared,
+            sending: Some(&mut sending),
             ..Terms::default()
         };
         let concluded = Concluded { effects, events, outcome: Outcome::Transaction(Some(outcomes)) };
         let outcomes = self.commit_locked(hold, concluded, terms, &mut results).await?;
-        Ok(self.conclude(results, counts, outcomes, receivers).await)
+        let sending =
+            sending.or_else(|| messages.first().map(|_| shared.announce(&messages, &[], is_declared)));
+        let receivers = if let Some(sending) = sending { sent(sending).await? } else { Vec::new() };
+        Ok(self.conclude(results, counts, outcomes, receivers))
     }
 
     /// Writes the effects, and returns the outcomes of the steps. Marks the results if they are only ordered.
@@ -172,7 +181,6 @@ impl Attempt<'_> {
     ) -> Result<Outcomes, Halt> {
         let shared = Arc::clone(&hold.committer.shared);
         let messages = terms.messages;
-        let _open = if concluded.effects.is_empty() { None } else { shared.declare_channels(messages).await };
         let shows_versions = self.group.members.iter().any(|member| !member.work.can_share());
         // The reply to a failed WATCH shows the writes of the group, too.
         let may_end_early = !shows_versions && messages.is_empty() && results.iter().all(Option::is_some);
@@ -189,8 +197,8 @@ impl Attempt<'_> {
             ..terms
         };
         let committed = hold.commit(concluded, terms).await;
-        if let Err(Failure::Unknown(_)) = committed {
-            shared.report_unsent(messages);
+        if matches!(committed, Err(Failure::Unknown(_))) && !messages.is_empty() {
+            shared.report_unsent(ChannelSet::of(messages));
         }
         let Some(outcome) = committed? else {
             return Err(if late.is_empty() { Halt::Conflict } else { Halt::Stalled(late) });

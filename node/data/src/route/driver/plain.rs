@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use caskade_base::exchange::{AnswerSender, Ticket, abandoned};
 use caskade_base::pool::Arrival;
 use caskade_kv::{Action, ActionError, Answer, Failure, Operation, Outcome, Step, Transaction};
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 
 use super::groups::Member;
 use super::handle::Driver;
@@ -20,6 +20,7 @@ use crate::route::commit::ordered::Fate;
 use crate::route::commit::permits::is_short;
 use crate::route::forward::router::Router;
 use crate::shared::{Waiting, full};
+use crate::subscribers::batch::sent;
 
 pub(super) type Outcomes = Vec<Result<Outcome, ActionError>>;
 
@@ -39,9 +40,9 @@ impl Driver {
             && work.early_reads.is_empty()
             && work.parts.iter().all(|part| matches!(part, Part::Message(_)))
         {
-            let publish =
-                |part| if let Part::Message(it) = part { Some(self.shared().publish(it)) } else { None };
-            let receivers = join_all(work.parts.into_iter().filter_map(publish)).await;
+            let message = |part| if let Part::Message(it) = part { Some(it) } else { None };
+            let messages = Vec::from_iter(work.parts.into_iter().filter_map(message));
+            let receivers = sent(self.shared().announce(&messages, &[], false)).await?;
             return Ok(Some(Done { receivers, ..Done::default() }));
         }
         let committer = &self.committer;

@@ -224,7 +224,7 @@ fn send(context: &mut Context<'_>, args: Args<'_>, sharded: bool) -> Handled {
         })));
     }
     let plane = context.server.plane.clone();
-    let published = async move { Ok(plane.publish(message).await) };
+    let published = async move { plane.publish(message).await.map_err(|it| Refusal::of_write(&it)) };
     later(context, published, |count, to| to.integer(i64::try_from(count).unwrap_or(i64::MAX)))
 }
 

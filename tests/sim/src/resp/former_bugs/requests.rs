@@ -5,7 +5,6 @@ use std::time::Duration;
 use caskade_config::Settings;
 use caskade_data::Listing;
 use rand::rngs::StdRng;
-use tokio::time::timeout;
 
 use super::cluster::{SceneCluster, Traces, sleep_ms};
 use crate::faults::Fault;
@@ -69,26 +68,6 @@ pub(super) async fn rebooted_node_with_a_wrong_clock_dies_at_a_pop(
     sleep_ms(20).await;
     cluster.apply(&[Fault::Kill(entry)]);
     cluster.until("the undelivered job returns", || store.engine().is_live(queue.as_bytes())).await
-}
-
-pub(super) async fn node_publishes_before_it_knows_a_new_member(
-    rng: &mut StdRng,
-    traces: &Traces,
-) -> Result<(), String> {
-    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
-    let publisher = (cluster.coordinator() + 1) % 3;
-    cluster.hold_states(publisher, true);
-    let node = cluster.join();
-    let plane = cluster.plane(node)?;
-    cluster.until("the new node has a lease", || plane.has_lease() && plane.state().epoch > 0).await?;
-    let mut subscriber = cluster.send(node, "SUBSCRIBE news")?;
-    let confirmation = subscriber.read().await;
-    demand(matches!(confirmation, Some(Reply::List(_))), || format!("SUBSCRIBE gets {confirmation:?}"))?;
-    sleep_ms(100).await;
-    cluster.ask(publisher, "PUBLISH news missed").await?;
-    cluster.hold_states(publisher, false);
-    let ended = timeout(Duration::from_secs(10), subscriber.read()).await;
-    demand(ended.is_ok(), || "the subscriber gets no message, and stays connected".to_owned())
 }
 
 pub(super) async fn one_node_learns_of_a_lowered_limit_first(

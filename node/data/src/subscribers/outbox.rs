@@ -1,0 +1,199 @@
+//! Sends the messages of this node's clients to the [broker](super::broker), and decides their replies.
+//!
+//! One batch is in flight at a time, and is repeated until a broker has relayed it. So none overtakes
+//! another.
+//!
+//! Invariant (rule R36): a message is acknowledged only when each node that is up has delivered it, has ended
+//! its receivers, or has the declaration of its channel.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caskade_base::id::{Epoch, NodeId};
+use caskade_cluster::net::{Class, Responder, wire};
+use caskade_cluster::state::ClusterState;
+use futures::future::{join_all, select_ok};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::batch::{ANSWER_TIMEOUT, Announcement, Batch, CONFIRM_TIMEOUT, Relayed, Waiter};
+use super::brokers::{broker_of, has_ended_since};
+use super::publish::{ANNOUNCED_BYTES_MAX, RETRY_PAUSE, bytes_of, until};
+use super::publishers::{ChannelSet, Notice};
+use crate::message::{Answer, MESSAGE_BYTES_MAX, Request};
+use crate::partition::DataBug;
+use crate::shared::Shared;
+
+/// Time for which batches take a detour that has worked, before the direct link gets another try.
+const DETOUR_TIME: Duration = Duration::from_secs(10);
+
+impl Shared {
+    /// Queues announcements for the broker. Returns a receiver of the numbers of subscribers for each.
+    pub(super) fn post(
+        self: &Arc<Self>,
+        announcements: Vec<Announcement>,
+        is_declared: bool,
+    ) -> Vec<oneshot::Receiver<Vec<u64>>> {
+        // A batch outlasts its clients: giving it up ends subscribers.
+        let deadline = Instant::now() + self.request_timeout() + CONFIRM_TIMEOUT;
+        let mut queue = self.notifications.outbox.0.lock();
+        let answers = Vec::from_iter(announcements.into_iter().map(|announcement| {
+            let (counts, answer) = oneshot::channel();
+            let declaration = is_declared.then(|| self.notifications.gaps.publishers.open_commit());
+            let waiter = Waiter { messages: announcement.messages.len(), declaration, deadline, counts };
+            queue.waiting.push_back((announcement, waiter));
+            answer
+        }));
+        if !std::mem::replace(&mut queue.is_sending, true) {
+            self.host.spawn(Arc::clone(self).send_batches());
+        }
+        answers
+    }
+
+    async fn send_batches(self: Arc<Self>) {
+        while let Some((batch, waiters, deadline)) = self.next_batch() {
+            let channels = || ChannelSet::of(batch.announcements.iter().flat_map(|it| &it.messages));
+            let Ok(relayed) = timeout_at(deadline, self.ask_broker(&batch)).await else {
+                self.report_unsent(channels());
+                continue;
+            };
+            let Relayed { counts, epoch, silent } = relayed;
+            let (mut counts, mut held, mut declarations) = (counts.into_iter(), Vec::new(), Vec::new());
+            for waiter in waiters {
+                let own = Vec::from_iter(counts.by_ref().take(waiter.messages));
+                if silent.is_empty()
+                    || waiter.declaration.is_some()
+                    || DataBug::AcknowledgesUnsent.is_planted()
+                {
+                    declarations.extend(waiter.declaration);
+                    drop(waiter.counts.send(own));
+                } else {
+                    held.push((waiter.counts, own));
+                }
+            }
+            if silent.is_empty() {
+                continue;
+            }
+            // Beside the next batch, so that the subscribers of the other nodes do not wait.
+            let (shared, notice) = (Arc::clone(&self), Notice::Unsent(channels()));
+            self.host.spawn(async move {
+                let ended = silent.iter().map(|node| shared.end_receivers_at(*node, epoch, &notice));
+                if timeout_at(deadline, join_all(ended)).await.is_ok() {
+                    held.into_iter().for_each(|(sender, counts)| drop(sender.send(counts)));
+                } else {
+                    silent.iter().for_each(|node| shared.notifications.gaps.note(*node, Instant::now()));
+                }
+                drop(declarations);
+            });
+        }
+    }
+
+    /// Takes the oldest announcements. Returns them with their clients, and the last deadline of these.
+    fn next_batch(&self) -> Option<(Arc<Batch>, Vec<Waiter>, Instant)> {
+        let (mut queue, mut bytes) = (self.notifications.outbox.0.lock(), 0);
+        queue.is_sending = !queue.waiting.is_empty();
+        let fitting = queue.waiting.iter().take_while(|(it, _)| {
+            bytes += it.messages.iter().map(bytes_of).sum::<usize>() + size_of_val(&it.places[..]);
+            bytes <= ANNOUNCED_BYTES_MAX
+        });
+        let count = fitting.count().max(1).min(queue.waiting.len());
+        let (announcements, waiters): (Vec<_>, Vec<_>) = queue.waiting.drain(..count).unzip();
+        let deadline = waiters.last()?.deadline;
+        let id = queue.newest.map_or_else(|| (self.host.wall_ms(), 1), |(start, number)| (start, number + 1));
+        queue.newest = Some(id);
+        Some((Arc::new(Batch { entry: self.node, id, announcements }), waiters, deadline))
+    }
+
+    /// Repeats a batch until a broker has relayed it. Has no time limit.
+    async fn ask_broker(self: &Arc<Self>, batch: &Arc<Batch>) -> Relayed {
+        let known = self.notifications.outbox.0.lock().way.filter(|(_, since)| since.elapsed() < DETOUR_TIME);
+        let (mut way, mut since) = known.unwrap_or_else(|| (0, Instant::now()));
+        loop {
+            let state = self.state();
+            let broker = broker_of(&state).filter(|_| !DataBug::EntryNodesRelay.is_planted());
+            let answer = if let Some(node) = broker.filter(|node| *node != self.node) {
+                let request = wire::encode(&Request::Relay(Arc::clone(batch))).into();
+                let replaced = async {
+                    until(|| broker_of(&self.state()) != broker).await;
+                    // The last answer of a broker that stops may still arrive.
+                    sleep(ANSWER_TIMEOUT).await;
+                };
+                tokio::select! {
+                    biased;
+                    answer = self.call_by(&state, (node, way), request) => answer,
+                    () = replaced => None,
+                }
+            } else {
+                Some(self.relay(batch).await)
+            };
+            (way, since) = match answer {
+                Some(Answer::Relayed(relayed)) => {
+                    self.notifications.outbox.0.lock().way = Some((way, since));
+                    return *relayed;
+                }
+                None if broker_of(&self.state()) == broker => (way + 1, Instant::now()),
+                _ => (0, Instant::now()),
+            };
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Waits until a node that has missed a batch of an epoch has ended its receivers. Has no time limit.
+    async fn end_receivers_at(&self, node: NodeId, epoch: Epoch, notice: &Notice) {
+        if node == self.node {
+            return drop(self.receive_notice(node, notice.clone()));
+        }
+        let request = Bytes::from(wire::encode(&Request::Publisher(notice.clone())));
+        let ask = async |way| {
+            let state = self.state();
+            match self.call_by(&state, (node, way), request.clone()).await {
+                Some(Answer::Count(_)) => Ok(()),
+                // It ends all subscribers when it receives its own registration.
+                Some(Answer::NotPrimary { epoch })
+                    if state.member(node).is_some_and(|it| epoch < it.since) =>
+                {
+                    Ok(())
+                }
+                _ => Err(()),
+            }
+        };
+        let confirmed = async {
+            let mut way = 1;
+            while select_ok([Box::pin(ask(0)), Box::pin(ask(way))]).await.is_err() {
+                way += 1;
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = until(|| has_ended_since(&self.state(), node, epoch)) => {}
+            () = confirmed => {}
+        }
+    }
+
+    /// Calls a node on one of its ways: 0 is the direct link, and each further one leads through another
+    /// node. The call is queued before this returns. Returns `None` if it fails.
+    pub(super) fn call_by(
+        &self,
+        state: &ClusterState,
+        (to, way): (NodeId, usize),
+        request: Bytes,
+    ) -> impl Future<Output = Option<Answer>> + use<> {
+        let is_third = |node: &NodeId| *node != to && *node != self.node && state.is_up(*node);
+        let ways = std::iter::once(to).chain(state.members.keys().copied().filter(is_third));
+        let first = ways.cycle().nth(way).unwrap_or(to);
+        let request = if first == to { request } else { wire::encode(&Request::Via { to, request }).into() };
+        let call = self.peers.call(first, Class::Requests, request);
+        async move { wire::decode::<Answer, MESSAGE_BYTES_MAX>(&call.await.ok()?).ok() }
+    }
+
+    /// Answers [`Request::Via`]. If the call fails, so does that of the peer.
+    pub(crate) fn pass_on(&self, to: NodeId, request: Bytes, reply: Responder) {
+        self.peers.call_with(to, Class::Requests, request, move |answer| {
+            if let Ok(body) = answer {
+                reply.send(body);
+            }
+        });
+    }
+}

@@ -1,0 +1,197 @@
+//! Scenes about the messages to subscribers (rule R36).
+
+use std::time::Duration;
+
+use caskade_config::Settings;
+use futures::future::try_join3;
+use rand::rngs::StdRng;
+use tokio::time::{Instant, timeout};
+
+use super::cluster::{SceneCluster, Traces, sleep_ms};
+use crate::faults::Fault;
+use crate::resp::messages::events_of_strings;
+use crate::resp::reply::{Reply, lines};
+use crate::resp::stage::demand;
+use crate::resp::wire::Wire;
+
+/// Time within which a subscriber gets a message or loses its connection.
+const NOTICE_MAX: Duration = Duration::from_secs(15);
+const ONE_WAY: Duration = Duration::from_millis(10);
+const ROUNDS: usize = 60;
+
+/// Returns a cluster and its nodes: the broker, one without a role, and the coordinator.
+async fn form(
+    rng: &mut StdRng,
+    traces: &Traces,
+    settings: Settings,
+) -> Result<(SceneCluster, [usize; 3]), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
+    let id = cluster.plane(0)?.broker();
+    let broker = (0..3).find(|node| Some(cluster.id(*node)) == id).ok_or("no node is the broker")?;
+    loop {
+        sleep_ms(3_000).await;
+        let coordinator = cluster.coordinator();
+        if coordinator != broker {
+            return Ok((cluster, [broker, 3 - broker - coordinator, coordinator]));
+        }
+        cluster.apply(&[Fault::Election]);
+    }
+}
+
+async fn subscribe(cluster: &SceneCluster, node: usize, command: &str) -> Result<Wire, String> {
+    let mut wire = cluster.send(node, command)?;
+    let confirmation = wire.read().await;
+    demand(matches!(confirmation, Some(Reply::List(_))), || format!("{command} gets {confirmation:?}"))?;
+    Ok(wire)
+}
+
+async fn demand_notice(subscriber: &mut Wire) -> Result<(), String> {
+    let noticed = timeout(NOTICE_MAX, subscriber.read()).await;
+    demand(noticed.is_ok(), || "a subscriber has missed a message, and stays connected".to_owned())
+}
+
+async fn demand_silence(what: &str, wire: &mut Wire) -> Result<(), String> {
+    let read = timeout(NOTICE_MAX, wire.read()).await;
+    demand(read.is_err(), || format!("{what} gets {read:?}"))
+}
+
+/// Blocks the links of a node to these nodes.
+fn cut(cluster: &SceneCluster, node: usize, others: &[usize]) {
+    others.iter().for_each(|other| cluster.apply(&[Fault::Block(node, *other), Fault::Block(*other, node)]));
+}
+
+async fn join_behind_the_broker(rng: &mut StdRng, traces: &Traces, dies: bool) -> Result<(), String> {
+    let (cluster, [broker, ..]) = form(rng, traces, Settings::default()).await?;
+    cluster.hold_states(broker, true);
+    let node = cluster.join();
+    let (plane, id) = (cluster.plane(node)?, cluster.id(node));
+    cluster.until("the new node is a member", || plane.has_lease() && plane.state().is_up(id)).await?;
+    let mut subscriber = subscribe(&cluster, node, "SUBSCRIBE news").await?;
+    sleep_ms(100).await;
+    cluster.ask(broker, "PUBLISH news missed").await?;
+    if dies {
+        cluster.apply(&[Fault::Kill(broker)]);
+    }
+    cluster.hold_states(broker, false);
+    demand_notice(&mut subscriber).await
+}
+
+pub(super) async fn broker_relays_before_it_knows_a_new_member(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    join_behind_the_broker(rng, traces, false).await
+}
+
+pub(super) async fn broker_dies_before_it_knows_a_new_member(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    join_behind_the_broker(rng, traces, true).await
+}
+
+/// Both subscribers get all messages in one order. A PUBLISH takes two round trips between nodes.
+pub(super) async fn two_nodes_publish_while_the_broker_stops(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, [broker, one, other]) = form(rng, traces, Settings::default()).await?;
+    cluster.world().network.fix_delay(ONE_WAY);
+    let mut subscribers = Vec::new();
+    for node in [one, other] {
+        subscribers.push(subscribe(&cluster, node, "SUBSCRIBE news").await?);
+    }
+    let began = Instant::now();
+    cluster.ask(one, "PUBLISH nobody listens").await?;
+    let took = began.elapsed();
+    demand(took < 5 * ONE_WAY, || format!("a PUBLISH takes {took:?}"))?;
+
+    let id = cluster.id(broker);
+    let publish = async |node: usize| {
+        let (mut wire, mut count) = (cluster.site.connect_steadily(node)?, 0);
+        let mut left = ROUNDS;
+        while left > 0 {
+            let reply = wire.ask(&format!("PUBLISH news {node}:{count}")).await;
+            demand(reply == Some(Reply::Int(2)), || format!("a PUBLISH gets {reply:?}"))?;
+            left -= usize::from(!cluster.plane(node)?.state().is_up(id));
+            count += 1;
+        }
+        Ok::<_, String>(count)
+    };
+    let (first, second, ()) = try_join3(publish(one), publish(other), cluster.stop(broker)).await?;
+    let heard = [subscribers[0].replies(first + second).await, subscribers[1].replies(first + second).await];
+    demand(heard[0].len() == first + second, || "a planned stop has disconnected a subscriber".to_owned())?;
+    demand(heard[0] == heard[1], || "two subscribers get different orders".to_owned())
+}
+
+pub(super) async fn node_is_cut_off_publishes_and_dies(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    for is_broker in [true, false] {
+        let (cluster, [broker, plain, coordinator]) = form(rng, traces, Settings::default()).await?;
+        let (victim, survivor) = if is_broker { (broker, plain) } else { (plain, broker) };
+        let mut subscriber = subscribe(&cluster, survivor, "SUBSCRIBE news").await?;
+        let mut bystander = subscribe(&cluster, survivor, "SUBSCRIBE other").await?;
+        cluster.ask(victim, "PUBLISH other first").await?;
+        bystander.read().await;
+
+        cut(&cluster, victim, &[survivor, coordinator]);
+        let mut wire = cluster.site.connect_steadily(victim)?;
+        let replies = wire.exchange(&lines(&["PUBLISH news missed"; 5].join("; "))).await;
+        cluster.kill_blocked([victim, survivor]);
+        if replies.iter().any(|reply| reply.code().is_none()) {
+            demand_notice(&mut subscriber).await?;
+        }
+        demand_silence("a subscriber that has missed nothing", &mut bystander).await?;
+    }
+    broker_loses_one_link(rng, traces).await?;
+    broker_hangs(rng, traces).await
+}
+
+/// Each node can still publish, and the subscribers behind that link notice their gap while it is broken.
+async fn broker_loses_one_link(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let (cluster, nodes @ [broker, plain, _]) = form(rng, traces, Settings::default()).await?;
+    cut(&cluster, broker, &[plain]);
+    cluster.apply(&[Fault::Break(broker, plain)]);
+    for node in nodes {
+        let mut subscriber = subscribe(&cluster, plain, "SUBSCRIBE news").await?;
+        cluster.ask(node, "PUBLISH news missed").await?;
+        demand_notice(&mut subscriber).await?;
+    }
+    Ok(())
+}
+
+/// The next broker relays the message, and its subscriber stays.
+async fn broker_hangs(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let (cluster, [broker, plain, coordinator]) = form(rng, traces, Settings::default()).await?;
+    let mut subscriber = subscribe(&cluster, coordinator, "SUBSCRIBE news").await?;
+    cluster.apply(&[Fault::Pause(broker)]);
+    let count = cluster.ask(plain, "PUBLISH news late").await?;
+    demand(count == Reply::Int(1) && subscriber.read().await.is_some(), || "a message is lost".to_owned())?;
+    cluster.apply(&[Fault::Resume(broker)]);
+    demand_silence("a subscriber that has its message", &mut subscriber).await
+}
+
+pub(super) async fn primary_dies_before_its_event_arrives(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.notify_keyspace_events = events_of_strings();
+    let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
+    let (key, [primary, follower]) = cluster.key_beside_coordinator();
+    let listening = cluster.coordinator();
+    let mut subscriber = subscribe(&cluster, listening, "PSUBSCRIBE __key*:*").await?;
+    let mut bystander = subscribe(&cluster, listening, "PSUBSCRIBE n*").await?;
+    cluster.stop(follower).await?;
+    cluster.wait_whole().await?;
+    cluster.until_primary(primary, &key).await?;
+    demand_silence("a subscriber of events after a planned stop", &mut subscriber).await?;
+
+    cluster.apply(&[Fault::Block(primary, listening)]);
+    cluster.ask(primary, &format!("SET {key} 1")).await?;
+    cluster.kill_blocked([primary, listening]);
+    demand_notice(&mut subscriber).await?;
+    demand_silence("a subscriber of no events", &mut bystander).await
+}
