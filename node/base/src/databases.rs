@@ -6,6 +6,8 @@
 //! under an earlier numbering has its answer, or is a flush that waits for a hold of its own
 //! (docs/decisions/0032-numbered-databases.md).
 
+mod pause;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -19,6 +21,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+pub use self::pause::Pause;
 use crate::documents::Document;
 use crate::id::Epoch;
 
@@ -167,7 +170,7 @@ impl Numbering {
 /// The numbering that this node has applied, and the connections that use one.
 #[derive(Debug)]
 pub struct Directory {
-    /// The numbering, and its stamp: the count of those that this node has adopted.
+    /// The numbering, and its stamp: the count of the numberings and pauses of this node.
     present: watch::Sender<(Arc<Numbering>, u64)>,
     /// The same stamp, which each command reads.
     stamp: AtomicU64,
@@ -175,6 +178,9 @@ pub struct Directory {
     users: Mutex<BTreeMap<usize, Arc<AtomicU64>>>,
     /// Number of the [`Excuse`]s. It changes only under the lock of `users`.
     excused: AtomicUsize,
+    pause: watch::Sender<Option<Pause>>,
+    /// The epoch of the last document from which this node has adopted a pause.
+    pause_since: AtomicU64,
 }
 
 /// The declaration that a connection's only command in flight touches no key until this is dropped.
@@ -192,7 +198,14 @@ impl Default for Directory {
     fn default() -> Self {
         let stamp = OUTSIDE + 1;
         let present = watch::Sender::new((Arc::default(), stamp));
-        Self { present, stamp: stamp.into(), users: Mutex::default(), excused: 0.into() }
+        Self {
+            present,
+            stamp: stamp.into(),
+            users: Mutex::default(),
+            excused: 0.into(),
+            pause: watch::Sender::new(None),
+            pause_since: 0.into(),
+        }
     }
 }
 

@@ -43,6 +43,8 @@ impl DocumentName {
     pub const DATABASES: Self = Self::Part { number: 16, node: None };
     /// The limits of the databases. Only written under version 3 of the peer protocol.
     pub const LIMITS: Self = Self::Part { number: 17, node: None };
+    /// The pause of the clients. Only written under version 7 of the peer protocol.
+    pub const PAUSE: Self = Self::Part { number: 21, node: None };
 
     /// Returns the content of the document, for messages.
     pub const fn content(self) -> &'static str {
@@ -52,6 +54,7 @@ impl DocumentName {
             Self::LastBackup => "time of the last backup",
             Self::Settings => "settings",
             Self::StagedPlan => "staged operations",
+            Self::PAUSE => "pause of the clients",
             Self::Part { .. } => "part of the committed state",
         }
     }

@@ -75,6 +75,7 @@ impl Admin {
             status.warnings.push(NO_SECRET_WARNING.into());
         }
         status.warnings.extend(self.damage_warnings(&state));
+        status.warnings.extend(self.pause_warning());
         for (node, offset_ms) in self.wrong_clocks() {
             status
                 .warnings
@@ -88,6 +89,14 @@ impl Admin {
             );
         }
         status
+    }
+
+    fn pause_warning(&self) -> Option<String> {
+        let now_ms = self.plane.cluster_ms();
+        let left_s = (self.plane.directory().pause_at(now_ms)?.until_ms - now_ms).div_ceil(1000);
+        Some(format!(
+            "CLIENT PAUSE holds the writes of clients for another {left_s} s; CLIENT UNPAUSE ends it"
+        ))
     }
 
     fn shared_flags(&self) -> Vec<String> {

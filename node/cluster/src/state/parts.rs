@@ -43,7 +43,7 @@ pub(super) const AWAITED: u16 = 14;
 /// Number of the correction of cluster time.
 pub(super) const CORRECTION: u16 = 15;
 // `DocumentName::DATABASES` has number 16. The front ends write it, in JSON.
-// `DocumentName::LIMITS` has number 17.
+// `DocumentName::LIMITS` has number 17, and `DocumentName::PAUSE` number 21.
 /// Number of the members that run on one kernel.
 pub(super) const KERNELS: u16 = 18;
 
@@ -57,8 +57,13 @@ impl ClusterState {
     /// Returns the epoch of the newest change of a document that decides the outcome of requests. The
     /// numbering of the databases is left out, because it changes only while all nodes hold their requests.
     pub fn shared_epoch(&self) -> Epoch {
-        let names =
-            [DocumentName::Users, DocumentName::Libraries, DocumentName::Settings, DocumentName::LIMITS];
+        let names = [
+            DocumentName::Users,
+            DocumentName::Libraries,
+            DocumentName::Settings,
+            DocumentName::LIMITS,
+            DocumentName::PAUSE,
+        ];
         names.iter().filter_map(|name| Some(self.documents.get(name)?.since)).max().unwrap_or(0)
     }
 

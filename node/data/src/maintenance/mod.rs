@@ -62,6 +62,9 @@ impl Maintenance {
         }
         if self.shared.lease.is_held() {
             self.shared.redundancy.note_lease(self.shared.host.wall_ms());
+            // A pause that has ended must not cost each later command a check.
+            let now_ms = self.shared.time.now_ms();
+            self.shared.databases.change_pause(|pause| pause.filter(|pause| pause.holds(true, now_ms)));
         }
         self.check_pending_writes();
         self.expiry.start_if_due();

@@ -354,6 +354,8 @@ pub(super) enum Request {
     Relayed { epoch: Epoch, batch: Arc<crate::subscribers::batch::Batch> },
     /// Passes an encoded request about messages on to a node that the sender may not reach. Protocol 7.
     Via { to: NodeId, request: Bytes },
+    /// As `Settle`, for the pause of the clients. Protocol 7.
+    SettlePause { since: Epoch },
 }
 
 /// The partitions that a flush asks one node to empty.

@@ -95,5 +95,7 @@ caskade_engine::planted_bugs! {
         EventsDieSilently,
         /// R36: a new node keeps its subscribers when a broker fails that has never known it.
         BrokerHidesGap,
+        /// CLIENT PAUSE replies while earlier writes are in flight, which are then acknowledged after it.
+        PauseIgnoresStartedWrites,
     }
 }

@@ -104,7 +104,7 @@ impl Plane {
         reply.send(wire::encode(&answer).into());
     }
 
-    /// Answers the requests about subscribers.
+    /// Answers the requests about subscribers, and about the pause of the clients.
     fn on_request_about_clients(self: &Arc<Self>, from: NodeId, request: Request, reply: Responder) {
         let answer = match request {
             Request::Publish(message) => Answer::Count(self.shared.channels.deliver(message)),
@@ -117,6 +117,9 @@ impl Plane {
             }
             Request::Via { to, request } => return self.shared.pass_on(to, request, reply),
             Request::Publisher(notice) => self.shared.receive_notice(from, notice),
+            Request::SettlePause { since } => {
+                return self.answer_later(reply, |plane| async move { plane.answer_pause(since).await });
+            }
             _ => self.shared.not_primary(),
         };
         reply.send(wire::encode(&answer).into());

@@ -1,6 +1,7 @@
 //! The data plane of one node: the interface for the node's loops, the front ends and the simulator.
 
 pub(crate) mod numbering;
+mod pause;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -70,6 +70,7 @@ impl Numberings {
         } else {
             numbering.is_held = true;
         }
+        state.documents.get(&DocumentName::PAUSE).into_iter().for_each(|it| self.directory().adopt_pause(it));
         if self.shared.databases.adopt(numbering) {
             self.shared.tracking.invalidate(&Invalidation::All);
         }

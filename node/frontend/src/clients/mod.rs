@@ -1,4 +1,4 @@
-//! The registry of connected Redis clients, for CLIENT LIST, CLIENT KILL and CLIENT PAUSE.
+//! The registry of connected Redis clients, for CLIENT LIST and CLIENT KILL.
 //!
 //! The limit on connections bounds it. A connection updates its entry once per wake-up, not per command.
 
@@ -9,12 +9,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use caskade_base::host::instant;
 use caskade_base::tracking::Inbox;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use self::blocked::Blocked;
 
@@ -200,33 +199,10 @@ impl Registered {
     }
 }
 
-/// A pause of all clients (CLIENT PAUSE).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pause {
-    /// End of the pause.
-    pub until: Instant,
-    /// `true`: all commands wait. `false`: only commands that may write.
-    pub all: bool,
-}
-
-impl Pause {
-    /// Returns whether a command has to wait now.
-    pub fn holds(&self, writes: bool) -> bool {
-        (self.all || writes) && instant() < self.until
-    }
-}
-
 /// All connected clients.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Registered>>>,
-    pause: watch::Sender<Option<Pause>>,
-}
-
-impl Default for Clients {
-    fn default() -> Self {
-        Self { open: Mutex::default(), pause: watch::Sender::new(None) }
-    }
 }
 
 impl Clients {
@@ -288,31 +264,6 @@ impl Clients {
     pub fn all(&self) -> Vec<Arc<Registered>> {
         self.open.lock().values().cloned().collect()
     }
-
-    /// Makes commands wait. Of two overlapping pauses the later end and the wider set of commands apply, as
-    /// in Redis.
-    pub fn pause(&self, time: Duration, all: bool) {
-        let now = instant();
-        // The sum may exceed the range of the clock: a year then stands for it.
-        let until = now.checked_add(time).unwrap_or(now + Duration::from_secs(365 * 24 * 3600));
-        self.pause.send_modify(|pause| {
-            let before = pause.filter(|pause| pause.until > now);
-            *pause = Some(Pause {
-                until: before.map_or(until, |before| before.until.max(until)),
-                all: all || before.is_some_and(|before| before.all),
-            });
-        });
-    }
-
-    /// Ends the pause.
-    pub fn unpause(&self) {
-        self.pause.send_modify(|pause| *pause = None);
-    }
-
-    /// Returns a receiver of the present pause and of its changes.
-    pub fn pauses(&self) -> watch::Receiver<Option<Pause>> {
-        self.pause.subscribe()
-    }
 }
 
 /// A listed connection.
@@ -357,16 +308,5 @@ mod tests {
         );
         drop(one);
         assert_eq!(clients.all().len(), 1);
-    }
-
-    #[test]
-    fn the_longer_of_two_pauses_holds() {
-        let clients = Clients::default();
-        let holds = |writes| clients.pauses().borrow().is_some_and(|pause| pause.holds(writes));
-        clients.pause(Duration::from_secs(60), false);
-        clients.pause(Duration::from_millis(0), false);
-        assert!(holds(true) && !holds(false));
-        clients.unpause();
-        assert!(!holds(true));
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod client_stream;
 pub(crate) mod connection_memory;
 pub(crate) mod depth;
 pub(crate) mod order;
+pub(crate) mod pause;
 pub(crate) mod pipeline;
 pub mod port;
 pub(crate) mod protocol;

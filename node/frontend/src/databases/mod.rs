@@ -123,6 +123,26 @@ impl Selected {
         self.follow();
         Ok(())
     }
+
+    /// Waits until a command on keys may start, which its connection has not checked against CLIENT PAUSE.
+    ///
+    /// # Errors
+    /// The numbering stays held.
+    pub(super) async fn enter_unpaused(
+        &mut self,
+        user: &mut DirectoryUser,
+        plane: &Plane,
+        writes: bool,
+    ) -> Result<(), Failure> {
+        loop {
+            user.leave();
+            plane.outwait_pause(writes).await;
+            if self.enter(user) {
+                return Ok(());
+            }
+            self.renew(user).await?;
+        }
+    }
 }
 
 fn held() -> Failure {

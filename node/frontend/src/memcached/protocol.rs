@@ -23,8 +23,9 @@ use super::sequence::{Sequence, Started, bytes_of, weight_of_operation};
 use super::state::{ServerState, flush};
 use super::{listing, stats};
 use crate::connection::order::of_only_step;
+use crate::connection::pause::PauseCheck;
 use crate::connection::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
-use crate::connection::protocol::{Accepted, ClientProtocol, Halt};
+use crate::connection::protocol::{Accepted, ClientProtocol, Halt, Interrupt};
 use crate::connection::server;
 use crate::connection::shared_state::StateCheck;
 use crate::context::FrontEndContext;
@@ -57,6 +58,7 @@ pub(super) struct Memcached {
     server: Arc<ServerState>,
     gate: Gate,
     state_check: StateCheck,
+    pause: PauseCheck,
     /// Database 0.
     database: Selected,
     /// The connection as a change of the databases sees it.
@@ -135,6 +137,7 @@ impl ClientProtocol for Memcached {
             database,
             user,
             unready: None,
+            pause: PauseCheck::new(&server.directory),
             gate: Gate::new(&server.front_end.security.access, accepted.peer),
             parser: Parser::new(server.front_end.limits.value_bytes_max),
             sequence: Sequence::default(),
@@ -159,6 +162,18 @@ impl ClientProtocol for Memcached {
 
     fn orders_by_key(&self) -> bool {
         false
+    }
+
+    async fn interrupted(&mut self, halt: Halt, _may_read: bool) -> Interrupt {
+        if halt != Halt::Paused {
+            std::future::pending::<()>().await;
+        }
+        self.pause.changed(&self.server.plane).await;
+        Interrupt::Resume
+    }
+
+    fn begin(&mut self) {
+        self.pause.update();
     }
 
     fn has_failed_write(&self) -> bool {
@@ -192,6 +207,13 @@ impl ClientProtocol for Memcached {
     }
 
     fn start(&mut self, pipeline: &mut Pipeline) -> ControlFlow<Halt> {
+        if self
+            .pause
+            .seen
+            .is_some_and(|pause| pause.holds(self.next_writes(), self.server.plane.cluster_ms()))
+        {
+            return ControlFlow::Break(Halt::Paused);
+        }
         if self.is_unchecked && !self.check_next(pipeline) || self.waits_for_numbering() {
             return ControlFlow::Break(if pipeline.is_empty() { Halt::Alone } else { Halt::MustWait });
         }
@@ -400,6 +422,15 @@ impl Memcached {
                 weight_of((bytes / SHORT_KEY_BYTES).min(self.server.front_end.limits.pipeline_max), 0, bytes)
             }
             _ => 0,
+        }
+    }
+
+    /// Returns whether the next request may change a key.
+    fn next_writes(&self) -> bool {
+        match (&self.fetch, &self.next) {
+            (Some(fetch), _) | (_, Some(Request::Fetch(fetch))) => fetch.touch.is_some(),
+            (_, Some(Request::One(operation, _))) => operation.action.writes(),
+            (_, next) => matches!(next, Some(Request::Flush { .. })),
         }
     }
 

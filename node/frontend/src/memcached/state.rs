@@ -74,14 +74,12 @@ impl ServerState {
     }
 }
 
-/// Removes the keys of database 0. A change of the databases waits for that.
+/// Removes the keys of database 0. Waits for the end of a pause, and a change of the databases waits for it.
 ///
 /// # Errors
 /// Only a part of the keys is removed.
 pub(super) async fn flush(node: &dyn Node) -> Result<u64, Failure> {
     let (mut database, mut user) = Selected::new(node.plane().directory());
-    while !database.enter(&user) {
-        database.renew(&mut user).await?;
-    }
+    database.enter_unpaused(&mut user, node.plane(), true).await?;
     flush_database(node, database.namespace().stored, &HashSet::new()).await
 }

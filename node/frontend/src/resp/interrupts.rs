@@ -2,9 +2,6 @@
 
 use caskade_base::channels::Subscriber;
 use caskade_data::Monitor;
-use tokio::sync::watch;
-
-use crate::clients::Pause;
 
 /// Waits until there is a message for the client, or too many have waited.
 pub(super) async fn arrived(subscriber: &Option<Subscriber>) {
@@ -27,15 +24,5 @@ pub(super) async fn overrun(subscriber: &Option<Subscriber>) {
     match subscriber {
         Some(subscriber) => subscriber.overrun().await,
         None => std::future::pending().await,
-    }
-}
-
-/// Waits until the pause ends or changes.
-pub(super) async fn pause_over(pauses: &mut watch::Receiver<Option<Pause>>, pause: Option<Pause>) {
-    let Some(pause) = pause else { return };
-    tokio::select! {
-        biased;
-        () = tokio::time::sleep_until(pause.until.into()) => {}
-        changed = pauses.changed() => drop(changed),
     }
 }

@@ -24,16 +24,16 @@ use super::caching::Seen;
 use super::client::{Client, Fate};
 use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::Encoder;
-use super::interrupts::{arrived, overrun, pause_over, sighted};
+use super::interrupts::{arrived, overrun, sighted};
 use super::operator::{Operator, unproven};
 use super::parser::{Args, Batch, Bounds, Parser};
 use super::reply::{count_read, encode_many, encode_one, large_value, write_error};
 use super::sequence::{self, is_ready};
 use super::state::ServerState;
 use super::waiting::{Counted, Waiting, What};
-use crate::clients::Pause;
 use crate::clients::departure::Departure;
 use crate::connection::order::Order;
+use crate::connection::pause::PauseCheck;
 use crate::connection::pipeline::{Pending, answer_of};
 use crate::connection::protocol::{Accepted, ClientProtocol, Halt, Interrupt, Place};
 use crate::connection::shared_state::StateCheck;
@@ -66,9 +66,7 @@ pub(super) struct Resp {
     batch: Batch,
     /// See [`ClientProtocol::unreserved`].
     unreserved: u64,
-    pauses: watch::Receiver<Option<Pause>>,
-    /// The pause of all clients, as last checked before commands were started.
-    pause: Option<Pause>,
+    pause: PauseCheck,
     /// Set on a connection beyond the limit on clients: only an operator may use it.
     operator: Option<Operator>,
     /// Command that was started last.
@@ -130,8 +128,7 @@ impl ClientProtocol for Resp {
         Self {
             operator: (place == Place::Operator).then(Operator::new),
             parser: Parser::new(Bounds::of(&server.front_end.limits)),
-            pauses: server.clients.pauses(),
-            pause: None,
+            pause: PauseCheck::new(&server.directory),
             users: server.access().changes(),
             server,
             client,
@@ -185,12 +182,12 @@ impl ClientProtocol for Resp {
             }
             () = sighted(&self.client.monitor) => Interrupt::Resume,
             () = unproven(&self.operator), if may_read => Interrupt::Unproven,
-            () = pause_over(&mut self.pauses, self.pause), if halt == Halt::Paused => Interrupt::Resume,
+            () = self.pause.changed(&self.server.plane), if halt == Halt::Paused => Interrupt::Resume,
         }
     }
 
     fn begin(&mut self) {
-        self.pause = *self.pauses.borrow_and_update();
+        self.pause.update();
     }
 
     fn has_failed_write(&self) -> bool {
@@ -262,7 +259,8 @@ impl ClientProtocol for Resp {
             return ControlFlow::Continue(());
         }
         let at_hand = (self.server.as_ref(), &self.client);
-        let is_paused = self.pause.is_some_and(|pause| commands::is_paused(pause, at_hand, command, args));
+        let is_paused =
+            self.pause.seen.is_some_and(|pause| commands::is_paused(pause, at_hand, command, args));
         self.client.registered.show_as_paused(is_paused);
         if is_paused {
             return ControlFlow::Break(Halt::Paused);

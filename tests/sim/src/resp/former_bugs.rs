@@ -88,6 +88,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::EntryNodesRelay => subscribers::two_nodes_publish_while_the_broker_stops,
     DataBug::AcknowledgesUnsent => subscribers::node_is_cut_off_publishes_and_dies,
     DataBug::EventsDieSilently => subscribers::primary_dies_before_its_event_arrives,
+    DataBug::PauseIgnoresStartedWrites => subscribers::pause_meets_a_slow_write_and_a_later_node,
     DataBug::ConfirmsLoneWrite => lone_writes::follower_dies_before_scripts,
     DataBug::PauseKeepsNeededCopyOut => lone_writes::only_follower_is_cut_off_again_and_again,
     DataBug::UpkeepWritesAlone => lone_writes::upkeep_is_due_while_the_follower_is_away,

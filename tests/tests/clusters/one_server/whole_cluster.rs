@@ -51,3 +51,27 @@ fn pause_holds_the_writes_of_all_nodes_until_any_node_ends_it() {
         talk(&mut operators[1], &[("GET count", "3")])
     });
 }
+
+#[test]
+fn pause_holds_a_node_that_restarts_and_its_memcached_port() {
+    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+        talk(&mut Wire::connect(&cluster.node(0)?.addr())?, &[("CLIENT PAUSE 1000000 WRITE", "OK")])?;
+        cluster.node_mut(2)?.kill9()?;
+        cluster.node_mut(2)?.restart().await?;
+        cluster.wait_converged(LIMIT).await?;
+        let mut memcached = std::net::TcpStream::connect(cluster.node(2)?.memcached_addr())?;
+        let mut lines = std::io::BufRead::lines(std::io::BufReader::new(memcached.try_clone()?));
+        std::io::Write::write_all(&mut memcached, b"get text\r\nset text 0 0 1\r\nx\r\n")?;
+        ensure!(lines.next().transpose()?.as_deref() == Some("END"), "a read does not pass");
+
+        let addr = cluster.node(2)?.addr();
+        let (mut writer, mut operator) = (Wire::connect(&addr)?, Wire::connect(&addr)?);
+        writer.send(b"INCR count\r\n")?;
+        until_reply(&mut operator, "INFO clients", "blocked_clients:1").await?;
+        ensure!(ask(&mut operator, "INFO clients")?.contains("paused_actions:write"));
+        ensure!(ask(&mut operator, "CASK.STATUS")?.contains("CLIENT PAUSE holds the writes"));
+        talk(&mut operator, &[("GET count", "null"), ("GET text", "null"), ("CLIENT UNPAUSE", "OK")])?;
+        ensure!(lines.next().transpose()?.as_deref() == Some("STORED"));
+        writer.read().map(drop)
+    });
+}

@@ -127,7 +127,8 @@ impl Task {
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (server, since_ms) = (Arc::clone(&self.server), self.server.plane.cluster_ms());
         let blocking = server.plane.blocking();
-        self.enter_database().await?;
+        self.database.enter_unpaused(&mut self.user, &server.plane, self.call.writes).await?;
+        self.follow_database()?;
         if let Some(call) = self.plan.last_ids(&self.call) {
             match self.submit(blocking, call).await {
                 Ok(Outcome::Reply(caskade_kv::Reply::Array(ids))) => self.plan.fix_ids(&mut self.call, &ids),
@@ -142,15 +143,15 @@ impl Task {
             if let Some(ended) = self.wait(blocking, deadline, since_ms).await {
                 return Ok(ended);
             }
-            self.enter_database().await?;
+            while !self.database.enter(&self.user) {
+                self.database.renew(&mut self.user).await?;
+            }
+            self.follow_database()?;
         }
     }
 
     /// Gives the call the stored keys of its database under the present numbering.
-    async fn enter_database(&mut self) -> Result<(), Refusal> {
-        while !self.database.enter(&self.user) {
-            self.database.renew(&mut self.user).await?;
-        }
+    fn follow_database(&mut self) -> Result<(), Refusal> {
         self.database.check_in(self.database.numbering())?;
         for place in &self.call.key_places {
             if let Some(key) = self.call.args.get_mut(*place as usize) {
@@ -164,21 +165,22 @@ impl Task {
         self.call.args.get(self.plan.awaited.clone()).unwrap_or_default()
     }
 
-    /// Waits in the lines of its keys. Returns `None` when the numbering of the databases changes.
+    /// Waits in the lines of its keys. Returns `None` when the numbering or the pause has changed.
     async fn wait(&self, blocking: &Blocking, deadline: Option<Instant>, since_ms: u64) -> Option<Ended> {
         self.user.leave();
         self.writer.iter().for_each(|writer| writer.end(true));
         let mut waiter = blocking.wait_for(self.awaited().to_vec(), &self.plan.wanted, since_ms).await;
         self.blocked.set_waiting(true);
         let known = self.database.numbering();
+        let unpaused = || self.server.plane.outwait_pause(self.call.writes);
         loop {
             let turn = tokio::select! {
                 biased;
                 reason = self.blocked.unblocked() => return Some(Ended::Unblocked(reason)),
                 () = sleep_until(deadline) => return Some(Ended::Unblocked(Unblock::TimeOut)),
                 _ = self.server.directory.wait_for(|numbering| *numbering != **known) => return None,
-                turn = waiter.turn() => Some(turn),
-                () = self.until_claimable(blocking) => None,
+                turn = async { unpaused().await; waiter.turn().await } => Some(turn),
+                () = unpaused().then(|()| self.until_claimable(blocking)) => None,
             };
             // The client may have lost its rights while this node was cut off.
             if !self.server.node.is_current()

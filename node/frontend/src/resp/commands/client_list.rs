@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_base::databases::Pause;
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 
 use super::bodies::encoded;
 use super::context::{Context, GoOn, Handled, Reply, later};
 use super::errors::{syntax_error, timeout, wrong_subcommand};
-use super::other_nodes;
 use super::selection::{self, Effect};
+use super::{other_nodes, pausing};
 use crate::resp::client::Replies;
 use crate::resp::encoder::Encoder;
 use crate::resp::parser::Args;
@@ -147,20 +148,14 @@ pub(super) fn pause(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         _ => return Err(wrong_subcommand(args)),
     };
     let time = timeout(args.get(2))?;
-    context.server.clients.pause(time, all);
-    let server = Arc::clone(context.server);
-    let paused = async move {
-        // Only loaded libraries tell which functions may run meanwhile. Without them all wait.
-        drop(server.libraries.present(&server).await);
-        other_nodes::pause(&server, time, all).await
-    };
+    let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let pause = Pause { until_ms: context.server.plane.cluster_ms().saturating_add(time_ms), all };
+    let paused = pausing::begin(Arc::clone(context.server), pause, context.within.is_some());
     later(context, paused, |(), to| to.ok())
 }
 
 pub(super) fn unpause(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
-    context.server.clients.unpause();
-    let server = Arc::clone(context.server);
-    later(context, async move { other_nodes::unpause(&server).await }, |(), to| to.ok())
+    later(context, pausing::end(Arc::clone(context.server)), |(), to| to.ok())
 }
 
 fn switch(args: Args<'_>) -> Result<bool, Refusal> {

@@ -127,6 +127,7 @@ fn write_section(section: &str, node: &dyn Node, readings: &Readings, text: &mut
             field("maxclients", &limits.connections_max.load(Ordering::Relaxed));
             field("tracking_clients", &node.plane().tracking().count());
             field("blocked_clients", &readings.blocked);
+            write_pause(node.plane(), &mut field);
             field("caskade_client_buffer_bytes", &limits.buffer_bytes());
             field("caskade_client_buffer_bytes_max", &limits.buffer_bytes_max);
         }
@@ -184,6 +185,15 @@ fn write_replication(followed: Option<&ClientPlace>, field: &mut impl FnMut(&str
         field("master_link_status", &"up");
     }
     field("connected_slaves", &0);
+}
+
+/// Writes the fields by which Valkey shows CLIENT PAUSE.
+fn write_pause(plane: &caskade_data::Plane, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
+    let now_ms = plane.cluster_ms();
+    let pause = plane.directory().pause_at(now_ms);
+    field("paused_reason", &pause.map_or("none", |_| "client_pause"));
+    field("paused_actions", &pause.map_or("none", caskade_base::databases::Pause::mode));
+    field("paused_timeout_milliseconds", &pause.map_or(0, |pause| pause.until_ms - now_ms));
 }
 
 /// Writes the properties of the process.

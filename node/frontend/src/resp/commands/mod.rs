@@ -50,6 +50,7 @@ mod needs;
 mod other_nodes;
 mod parameter;
 mod pause;
+mod pausing;
 mod pubsub;
 mod range;
 mod record;

@@ -1,5 +1,5 @@
 //! Queries and changes per-node state on all nodes, so that clients see one server: the script cache,
-//! subscriptions, clients, their pause and `notify-keyspace-events`.
+//! subscriptions, clients and `notify-keyspace-events`.
 //!
 //! A question is its kind and its arguments, as words. A node that is down or does not answer is left out;
 //! a change that a silent node may have missed ends with an error, and a node that returns asks for those
@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_base::channels::Topic;
@@ -21,7 +20,6 @@ use futures::stream::FuturesUnordered;
 use super::parameter::Parameter;
 use super::selection;
 use super::sources::refresh;
-use crate::resp::number::parse_u64;
 use crate::resp::parser::OwnedArgs;
 use crate::resp::reply::Refusal;
 use crate::resp::state::ServerState;
@@ -35,8 +33,9 @@ pub(in crate::resp) fn answer(server: &Arc<ServerState>) {
     let (front_ends, weak) = (server.plane.front_ends(), Arc::downgrade(server));
     front_ends.answer_by(move |words| {
         let Some(server) = weak.upgrade() else { return Vec::new() };
-        answer_about_pause(&server, words).unwrap_or_else(|| answer_here(&server, words))
+        answer_here(&server, words)
     });
+    super::pausing::load_libraries(server);
     let mut incarnations = front_ends.incarnations();
     let weak = Arc::downgrade(server);
     server.host.spawn_here(async move {
@@ -139,20 +138,6 @@ fn answer_here(server: &ServerState, words: &[Bytes]) -> Vec<Bytes> {
         _ => return server.relays.answer(kind, arguments).unwrap_or_default(),
     }
     Vec::new()
-}
-
-fn answer_about_pause(server: &Arc<ServerState>, words: &[Bytes]) -> Option<Vec<Bytes>> {
-    match words {
-        [kind, time_ms, mode] if kind == "pause" => {
-            server.clients.pause(Duration::from_millis(parse_u64(time_ms)?), mode == "all");
-            // Until the libraries are loaded, read-only functions wait, too.
-            let loading = Arc::clone(server);
-            server.host.spawn(async move { drop(loading.libraries.present(&loading).await) });
-        }
-        [kind] if kind == "unpause" => server.clients.unpause(),
-        _ => return None,
-    }
-    Some(vec!["done".into()])
 }
 
 /// Runs a CLIENT command of another node. Returns the number of the selected clients, and then their lines.
@@ -291,27 +276,6 @@ fn clients_unchanged(server: &ServerState, node: NodeId) -> Refusal {
          send the command again, or to that node"
     )
     .into()
-}
-
-/// Pauses the clients of the other nodes, too.
-pub(super) async fn pause(server: &ServerState, time: Duration, all: bool) -> Result<(), Refusal> {
-    let mode = if all { "all" } else { "write" };
-    change_pause(server, vec!["pause".into(), time.as_millis().to_string().into(), mode.into()]).await
-}
-
-/// Ends their pause.
-pub(super) async fn unpause(server: &ServerState) -> Result<(), Refusal> {
-    change_pause(server, vec!["unpause".into()]).await
-}
-
-async fn change_pause(server: &ServerState, words: Vec<Bytes>) -> Result<(), Refusal> {
-    // Clients that are redirected pause each node themselves.
-    if server.redirects() {
-        return Ok(());
-    }
-    let answers = server.plane.front_ends().ask_each(words).await;
-    let unsure = answers.into_iter().find(|(_, answer)| answer.as_ref().is_none_or(Vec::is_empty));
-    unsure.map_or(Ok(()), |(node, _)| Err(clients_unchanged(server, node)))
 }
 
 /// Lets the other nodes notify these events, too.

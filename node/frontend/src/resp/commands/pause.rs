@@ -3,12 +3,12 @@
 //! Invariant: no command that starts during a pause of writes changes a key. So a script waits unless it is
 //! known to be read-only.
 
+use caskade_base::databases::Pause;
 use caskade_commands::spec::flags;
 
 use super::command::Command;
 use super::scripting::read_only;
 use super::table::TABLE;
-use crate::clients::Pause;
 use crate::resp::client::Client;
 use crate::resp::libraries::find;
 use crate::resp::parser::Args;
@@ -26,12 +26,13 @@ pub(in crate::resp) fn holds(
     args: Args<'_>,
 ) -> bool {
     let Some(command) = command.filter(|command| command.arity_fits(args)) else { return false };
-    pause.holds(match client.queue.as_ref().filter(|_| command.has(flags::EXECUTES)) {
+    let writes = match client.queue.as_ref().filter(|_| command.has(flags::EXECUTES)) {
         Some(queue) => {
             queue.commands.iter().any(|(command, args)| may_write(server, command, args.as_args()))
         }
         None => may_write(server, command, args),
-    })
+    };
+    pause.holds(writes, server.plane.cluster_ms())
 }
 
 fn may_write(server: &ServerState, command: &Command, args: Args<'_>) -> bool {

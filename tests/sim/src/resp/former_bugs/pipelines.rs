@@ -40,10 +40,6 @@ async fn fail_beside(hindrance: Hindrance, rng: &mut StdRng, traces: &Traces) ->
     let mut settings = Settings::default();
     settings.request_timeout_ms = TIMEOUT_MS;
     let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
-    // A pause needs all front ends, and a simulated one starts with its first client.
-    for node in 0..3 {
-        cluster.ask(node, "PING").await?;
-    }
     let entry = cluster.coordinator();
     let (key, [primary, _]) = cluster.key_beside_coordinator();
     let mut names = (0..).map(|number: u32| format!("later{number}"));
@@ -63,7 +59,10 @@ async fn fail_beside(hindrance: Hindrance, rng: &mut StdRng, traces: &Traces) ->
     pool.count_everything();
     let other_work = matches!(hindrance, Hindrance::NoMemory).then(|| pool.count(Share::Work, POOL_BYTES));
     if let Hindrance::Pause = hindrance {
-        cluster.ask(entry, &format!("CLIENT PAUSE {FAILS_WITHIN_MS} WRITE")).await?;
+        // Its reply waits for the write.
+        let _operator = cluster.send(entry, &format!("CLIENT PAUSE {FAILS_WITHIN_MS} WRITE"))?;
+        let pauses = cluster.plane(entry)?.directory().pauses();
+        cluster.until("the clients are paused", || pauses.borrow().is_some()).await?;
     }
     let increment = words(&format!("INCR {later}"));
     wire.send(&vec![increment.clone(); LATER_COMMANDS]);

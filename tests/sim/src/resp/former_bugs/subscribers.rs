@@ -1,4 +1,4 @@
-//! Scenes about the messages to subscribers (rule R36).
+//! Scenes about the messages to subscribers (rule R36), and about CLIENT PAUSE.
 
 use std::time::Duration;
 
@@ -194,4 +194,51 @@ pub(super) async fn primary_dies_before_its_event_arrives(
     cluster.kill_blocked([primary, listening]);
     demand_notice(&mut subscriber).await?;
     demand_silence("a subscriber of no events", &mut bystander).await
+}
+
+/// Repeats a command until it is acknowledged, because the log loses some of its answers.
+async fn insist(cluster: &SceneCluster, node: usize, command: &str) -> Result<(), String> {
+    for _ in 0..8 {
+        if cluster.site.connect_steadily(node)?.ask(command).await == Some(Reply::text("OK")) {
+            return Ok(());
+        }
+    }
+    Err(format!("{command} keeps failing"))
+}
+
+pub(super) async fn pause_meets_a_slow_write_and_a_later_node(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let (key, [primary, follower]) = cluster.key_beside_coordinator();
+    let operator = cluster.coordinator();
+    let mut worker = cluster.send(operator, &format!("BLPOP {key} 0"))?;
+    sleep_ms(500).await;
+    let network = cluster.world().network.clone();
+    let [from, to] = [primary, follower].map(|it| cluster.id(it));
+    network.delay_link(from, to, Duration::from_millis(800));
+    let mut writer = cluster.send(primary, &format!("RPUSH {key} job"))?;
+    sleep_ms(10).await;
+    insist(&cluster, operator, "CLIENT PAUSE 600000 WRITE").await?;
+    let reply = timeout(ONE_WAY, writer.read()).await;
+    demand(reply == Ok(Some(Reply::Int(1))), || "a write is in flight after CLIENT PAUSE".to_owned())?;
+    network.delay_link(from, to, Duration::ZERO);
+    demand_silence("a blocked client during the pause", &mut worker).await?;
+
+    cluster.apply(&[Fault::Kill(follower)]);
+    let later = cluster.join();
+    cluster.wait_whole().await?;
+    let mut writers = [cluster.send(follower, "INCR count")?, cluster.send(later, "INCR count")?];
+    for writer in &mut writers {
+        demand_silence("a write at a node that has started during the pause", writer).await?;
+    }
+    let info = format!("{:?}", cluster.ask(later, "INFO clients").await?);
+    demand(info.contains("paused_actions:write"), || format!("INFO gets {info}"))?;
+    insist(&cluster, later, "CLIENT UNPAUSE").await?;
+    for wire in writers.iter_mut().chain([&mut worker]) {
+        let reply = wire.read_within(NOTICE_MAX).await;
+        demand(reply.as_ref().is_some_and(|it| it.code().is_none()), || format!("a client gets {reply:?}"))?;
+    }
+    Ok(())
 }
