@@ -1,4 +1,4 @@
-//! MSET, MGET, DEL, UNLINK, EXISTS and TOUCH as one atomic operation on keys of any partitions.
+//! MSET, MGET, DEL, UNLINK, EXISTS, TOUCH and LCS as one atomic operation on keys of any partitions.
 //!
 //! Writes are a transaction. Reads lock their keys only if these keep changing. A command that is too large
 //! for a transaction is refused. Only a damaged key, and a deletion on a full disk, let it run key by key.
@@ -10,7 +10,8 @@ use caskade_base::pool::{Grant, Pool, Share, weight_of};
 use caskade_data::{Abort, InFlight, Part, Plane, Presence, Reading, Slice, Together, Work, stops_pipeline};
 use caskade_engine::slots::partition_of;
 use caskade_kv::{
-    Action, Answer, Entry, Failure, Meta, Operation, Outcome, STEPS_MAX, Step, Transaction, is_head,
+    Action, ActionError, Answer, Entry, Failure, Meta, Operation, Outcome, STEPS_MAX, Step, Transaction,
+    is_head,
 };
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -292,7 +293,8 @@ async fn read_untouched(
 /// Returns the answer that a read of the value, or else an inspection, would have had.
 fn answer_of(entry: Option<Entry>, with_value: bool) -> Answer {
     if with_value {
-        return Ok(Outcome::Entry(entry.filter(|entry| !is_head(entry.user_flags))));
+        let is_collection = entry.as_ref().is_some_and(|entry| is_head(entry.user_flags));
+        return if is_collection { Err(ActionError::WrongType.into()) } else { Ok(Outcome::Entry(entry)) };
     }
     let meta = |entry: Entry| Meta {
         value_len: 0,

@@ -208,9 +208,8 @@ pub(super) fn lcs(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     };
     let table_bytes_max = context.server.front_end.limits.value_bytes_max;
     let lcs = Lcs { what, match_len_min, with_match_len, table_bytes_max };
-    let tickets =
-        vec![context.submit(args.bytes(1), Action::Read), context.submit(args.bytes(2), Action::Read)];
-    Ok(Reply::Many(tickets, Gather::Lcs(lcs)))
+    let reads = [1, 2].map(|index| Operation { key: args.bytes(index), action: Action::Read });
+    several::start(context, reads.into(), Gather::Lcs(lcs))
 }
 
 pub(super) fn mget(context: &mut Context<'_>, args: Args<'_>) -> Handled {
