@@ -407,22 +407,24 @@ impl Cells {
         }
         self.shared.heat.note_operation(partition, operation, &self.shared.host);
         let (here, now) = self.surroundings(partition);
-        let applies = matches!(operation.action, Action::TwoPhase(_, TwoPhase::Apply));
-        let first = applies.then(|| primary.last() + 1);
+        let two_phase = match &operation.action {
+            Action::TwoPhase(id, message) => Some((*id, message, primary.last() + 1)),
+            _ => None,
+        };
         let memory = Metering::of(&self.shared.pool, &operation.action, matches!(reply, Reply::Local(_)));
         let executed = primary.execute(&Here { readable, memory, ..here }, &now, operation, reply);
-        if let Some(first) = first {
+        let Some((id, message, first)) = two_phase else { return executed };
+        if primary.last() >= first {
+            self.shared.frozen.note_share(partition, first, id);
+        }
+        if let TwoPhase::Apply = message {
             let share = primary.pending(Writes { first, last: u64::MAX });
             share.for_each(|(_, records, _)| self.give_turns_of(partition, records));
         }
-        let unlocks = applies
-            || matches!(
-                operation.action,
-                Action::TwoPhase(
-                    _,
-                    TwoPhase::Finish { .. } | TwoPhase::Commit { .. } | TwoPhase::CommitAt { .. }
-                )
-            );
+        let unlocks = matches!(
+            message,
+            TwoPhase::Apply | TwoPhase::Finish { .. } | TwoPhase::Commit { .. } | TwoPhase::CommitAt { .. }
+        );
         // A parked request that has to wait again must not wake itself.
         if unlocks && !matches!(executed, Executed::Locked(_)) {
             self.cell(partition).unlocked.notify_waiters();

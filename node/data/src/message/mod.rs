@@ -18,6 +18,7 @@
 //! [`caskade_cluster::state::protocol`]; nodes send the old form while the old version is in use.
 
 mod bulk;
+pub(super) mod census;
 pub(super) mod record_bytes;
 
 use std::collections::BTreeMap;
@@ -356,6 +357,8 @@ pub(super) enum Request {
     Via { to: NodeId, request: Bytes },
     /// As `Settle`, for the pause of the clients. Protocol 7.
     SettlePause { since: Epoch },
+    /// Does one step of a census. Protocol 7.
+    Census(census::CensusRequest),
 }
 
 /// The partitions that a flush asks one node to empty.
@@ -455,6 +458,8 @@ pub(crate) enum Answer {
     Capacity(Box<Report>),
     /// To `Relay`.
     Relayed(Box<crate::subscribers::batch::Relayed>),
+    /// To `Census`.
+    Census(Box<census::CensusAnswer>),
 }
 
 /// A place in the commands that a node records for monitors.

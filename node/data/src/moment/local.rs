@@ -102,7 +102,7 @@ impl LocalMoments {
     fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<Name, Open>) -> T) -> T {
         let mut open = self.open.lock();
         let result = change(&mut open);
-        self.shared.frozen.set(open.values().map(|open| Arc::clone(&open.frozen)).collect());
+        self.shared.frozen.set(&Vec::from_iter(open.values().map(|open| Arc::clone(&open.frozen))));
         result
     }
 

@@ -11,7 +11,9 @@ use caskade_kv::Once;
 
 use super::durability::SYNC;
 use crate::cells::Reply;
+use crate::message::census::CensusRequest;
 use crate::message::{Answer, Listing, MESSAGE_BYTES_MAX, Request};
+use crate::moment::MomentRequest;
 use crate::plane::Plane;
 use crate::route::Driver;
 use crate::shared::full;
@@ -83,10 +85,8 @@ impl Plane {
             Ok(Request::Fetch { partition, position, version }) if all_partitions().contains(&partition) => {
                 return self.answer_fetch(partition, (position, version), reply);
             }
-            Ok(Request::Moment(request)) => {
-                return self
-                    .answer_later(reply, |plane| async move { plane.moments().answer(from, request).await });
-            }
+            Ok(Request::Moment(request)) => return self.answer_moment(from, request, reply),
+            Ok(Request::Census(request)) => return self.answer_census(from, request, reply),
             Ok(Request::Monitor(from)) => Answer::Monitor(self.monitors().read(from)),
             Ok(Request::Wait(wait)) => return self.cells.report_line(from, wait, Reply::Remote(reply)),
             Ok(Request::FrontEnd(words)) => return self.answer_front_end(&words, reply),
@@ -130,6 +130,14 @@ impl Plane {
             reply,
             |plane| async move { Driver::execute_for_peer(&plane.committer, piece).await },
         );
+    }
+
+    fn answer_moment(self: &Arc<Self>, from: NodeId, request: MomentRequest, reply: Responder) {
+        self.answer_later(reply, |plane| async move { plane.moments().answer(from, request).await });
+    }
+
+    fn answer_census(self: &Arc<Self>, from: NodeId, request: CensusRequest, reply: Responder) {
+        self.answer_later(reply, |plane| async move { plane.walker.answer_census(from, request).await });
     }
 
     fn note_reads_of(&self, from: NodeId, keys: &[Bytes]) -> Answer {

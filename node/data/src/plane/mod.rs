@@ -642,6 +642,8 @@ impl Plane {
         self.maintenance.run(cleans);
         self.look_back.maintain();
         self.moments.maintain();
+        let now_ms = self.shared.host.monotonic_ms();
+        self.shared.frozen.end_censuses(|census| census.until_ms <= now_ms);
         self.copier.resume_replicas();
         self.reconciler.regain_history();
         self.reconciler.rejoiner.origins.remove_unneeded();

@@ -8,17 +8,25 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 use caskade_base::id::Partition;
 use caskade_engine::replicated::{Appended, Store};
+use caskade_engine::spaces::is_internal;
 use caskade_engine::{Record, Version};
+use caskade_kv::TransactionId;
 use parking_lot::Mutex;
+
+use super::census::{Census, CensusName};
+use crate::partition::SEQUENCE_MAX;
 
 /// Upper bound of the bytes that one moment keeps on one node.
 const KEPT_BYTES_MAX: u64 = 128 << 20;
 /// Bytes of memory that a kept record takes besides its content.
 const RECORD_OVERHEAD_BYTES: u64 = 128;
+/// Upper bound of the censuses that are open on one node.
+const CENSUSES_MAX: usize = 4096;
 
 /// The partitions of this node as they were at one moment.
 #[derive(Debug, Default)]
@@ -94,32 +102,105 @@ impl Frozen {
     }
 }
 
-/// The moments that are open on this node. Every publication reads the list, so that takes no lock.
+/// The moments and censuses that are open on this node.
+#[derive(Clone, Debug, Default)]
+struct Open {
+    moments: Vec<Arc<Frozen>>,
+    censuses: Vec<Arc<Census>>,
+}
+
+impl Open {
+    #[cold]
+    fn publish(&self, engine: &Store, partition: Partition, appended: Appended) {
+        self.moments.iter().for_each(|frozen| frozen.keep(engine, partition, &appended));
+        let keys = appended.keys().filter(|key| !self.censuses.is_empty() && !is_internal(key));
+        let mut keys = Vec::from_iter(keys.map(|key| (key.clone(), engine.is_live(key), false)));
+        keys.sort_unstable();
+        keys.dedup();
+        let first = appended.version().unwrap_or(0) & SEQUENCE_MAX;
+        engine.publish(appended);
+        keys.iter_mut().for_each(|(key, _, is_live)| *is_live = engine.is_live(key));
+        self.censuses.iter().for_each(|census| census.record(partition, first, &keys));
+    }
+}
+
+/// The readers for which publications keep something. Every publication reads the list, so that takes no
+/// lock.
 #[derive(Debug, Default)]
-pub(crate) struct FrozenList(ArcSwap<Vec<Arc<Frozen>>>);
+pub(crate) struct FrozenList {
+    /// `None`: nothing is open.
+    open: ArcSwapOption<Open>,
+    /// Number of the censuses that this node has begun as their entry node.
+    begun: AtomicU64,
+}
 
 impl FrozenList {
-    /// Replaces the list.
-    pub(crate) fn set(&self, open: Vec<Arc<Frozen>>) {
-        self.0.store(Arc::new(open));
+    fn change(&self, change: impl Fn(&mut Open)) {
+        self.open.rcu(|open| {
+            let mut open = open.as_deref().cloned().unwrap_or_default();
+            change(&mut open);
+            (!open.moments.is_empty() || !open.censuses.is_empty()).then(|| Arc::new(open))
+        });
+    }
+
+    /// Replaces the moments.
+    pub(crate) fn set(&self, moments: &[Arc<Frozen>]) {
+        self.change(|open| open.moments = moments.to_vec());
     }
 
     /// Returns whether a moment needs the data of a partition.
     pub(crate) fn has(&self, partition: Partition) -> bool {
-        self.0.load().iter().any(|frozen| frozen.version(partition).is_some())
+        let is_needed = |frozen: &Arc<Frozen>| frozen.version(partition).is_some();
+        self.open.load().as_ref().is_some_and(|open| open.moments.iter().any(is_needed))
     }
 
     /// Loses the moments that need a partition. Call it before the partition's records are dropped.
     pub(crate) fn lose(&self, partition: Partition) {
-        for frozen in self.0.load().iter().filter(|frozen| frozen.version(partition).is_some()) {
+        let Some(open) = self.open.load_full() else { return };
+        for frozen in open.moments.iter().filter(|frozen| frozen.version(partition).is_some()) {
             *frozen.0.lock() = Kept { is_lost: true, ..Kept::default() };
         }
     }
 
-    /// Publishes a write, and keeps what it replaces for the open moments. Call it under the partition's
-    /// lock.
+    /// Returns a number for a census of this node.
+    pub(crate) fn next_census(&self) -> u64 {
+        self.begun.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Opens a census. Returns `false` if too many are open.
+    pub(crate) fn begin_census(&self, census: &Arc<Census>) -> bool {
+        let has_room = self.open.load().as_ref().is_none_or(|open| open.censuses.len() < CENSUSES_MAX);
+        if has_room {
+            self.change(|open| open.censuses.push(Arc::clone(census)));
+        }
+        has_room
+    }
+
+    /// Returns an open census.
+    pub(crate) fn census(&self, name: CensusName) -> Option<Arc<Census>> {
+        self.open.load().as_ref()?.censuses.iter().find(|census| census.name == name).cloned()
+    }
+
+    /// Ends the censuses that fit.
+    pub(crate) fn end_censuses(&self, fits: impl Fn(&Census) -> bool) {
+        if self.open.load().is_some() {
+            self.change(|open| open.censuses.retain(|census| !fits(census)));
+        }
+    }
+
+    /// Notes the transaction of the write that begins with this sequence. Call it under the partition's lock.
+    pub(crate) fn note_share(&self, partition: Partition, first: u64, id: TransactionId) {
+        if let Some(open) = &*self.open.load() {
+            open.censuses.iter().for_each(|census| census.note_share(partition, first, id));
+        }
+    }
+
+    /// Publishes a write, and keeps what the open moments and censuses need of it. Call it under the
+    /// partition's lock.
     pub(crate) fn publish(&self, engine: &Store, partition: Partition, appended: Appended) {
-        self.0.load().iter().for_each(|frozen| frozen.keep(engine, partition, &appended));
-        engine.publish(appended);
+        match &*self.open.load() {
+            None => engine.publish(appended),
+            Some(open) => open.publish(engine, partition, appended),
+        }
     }
 }

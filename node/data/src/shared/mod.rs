@@ -5,6 +5,7 @@
 mod ack_times;
 mod allowances;
 mod backlogs;
+mod census;
 mod cluster_time;
 mod damage;
 mod disk_waits;
@@ -41,6 +42,9 @@ use self::allowances::Allowances;
 pub use self::allowances::Limit;
 pub(crate) use self::allowances::{Accounts, Fill, Total};
 pub use self::backlogs::Backlogs;
+#[cfg(test)]
+pub(crate) use self::census::KeyChange;
+pub(crate) use self::census::{Census, CensusName, Recorded, Tally, Written};
 pub(crate) use self::cluster_time::ClusterTime;
 pub(crate) use self::damage::Damage;
 pub use self::damage::DamageFound;

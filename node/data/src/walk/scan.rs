@@ -49,16 +49,17 @@ impl Walker {
     /// # Errors
     /// No node serves the partition of the cursor.
     pub async fn scan_of(&self, listing: Listing, cursor: u64, limit: usize) -> Result<ScanPage, Failure> {
-        self.scan_within(Reach::Cluster, listing, cursor, limit).await
+        self.scan_within((Reach::Cluster, None), listing, cursor, limit).await
     }
 
-    /// Returns a page as [`Walker::scan_of`] does, of some partitions.
+    /// Returns a page as [`Walker::scan_of`] does, of some partitions. `vacant`: those that it skips,
+    /// ascending; without them it searches for such partitions itself.
     ///
     /// # Errors
     /// No node serves the partition of the cursor.
     pub async fn scan_within(
         &self,
-        reach: Reach,
+        (reach, mut vacant): (Reach, Option<Vec<Partition>>),
         listing: Listing,
         cursor: u64,
         limit: usize,
@@ -70,7 +71,7 @@ impl Walker {
         let partitions = home.map_or(all_partitions(), |home| home..home + 1);
         let (mut partition, mut from) = place_of(cursor).max((partitions.start, 0));
         let (mut keys, mut examined) = (Vec::new(), 0);
-        let (mut vacant, mut vacant_run) = (None, 0);
+        let mut vacant_run = 0;
         // Partitions that are asked at one time. They double while each has fewer keys than its share.
         let mut width = 1;
         // The keys of the last partition, if the page takes whole ones: one that exceeds its share wastes the

@@ -18,7 +18,7 @@ use crate::partition::Phase;
 
 /// Longest time for which a count waits for a primary that does not serve. Shorter than the time limit of a
 /// request, because INFO counts, too, and must answer during a failure.
-const UNSERVED_MS_MAX: u64 = 1_000;
+pub(super) const UNSERVED_MS_MAX: u64 = 1_000;
 
 impl Walker {
     /// Returns the number of keys of stored database 0, each counted once, at its primary.
@@ -50,18 +50,12 @@ impl Walker {
     /// # Errors
     /// As [`Walker::count`].
     pub async fn count_of(&self, stored: u16) -> Result<u64, Failure> {
-        match stored {
-            0 => self.count().await,
-            _ => Ok(self.count_databases().await?.get(&stored).map_or(0, |size| size.keys)),
-        }
+        self.count_within(Reach::Cluster, stored).await
     }
 
-    /// Returns the number of the keys of a stored database in [`Reach::OwnPartitions`].
-    ///
-    /// # Errors
-    /// As [`Walker::count`].
-    pub async fn count_own(&self, stored: u16) -> Result<u64, Failure> {
-        let (_, sizes) = self.sum_of_partitions(Reach::OwnPartitions, Counted::Databases).await?;
+    /// Returns the same for some partitions.
+    pub(super) async fn count_within(&self, reach: Reach, stored: u16) -> Result<u64, Failure> {
+        let (_, sizes) = self.sum_of_partitions(reach, Counted::Databases).await?;
         Ok(sizes.get(&stored).map_or(0, |size| size.keys))
     }
 

@@ -40,7 +40,8 @@ fn walk_of(context: &Context<'_>) -> Walk {
     let listing = Listing { namespace: context.client.database.namespace(), type_flags: None };
     let (bytes_max, pool) = (limits.message_bytes_max(), limits.pool.clone());
     let has_locks = context.within.is_some();
-    Walk { reach: context.server.reach(), plane, listing, pattern: None, bytes_max, pool, has_locks }
+    let reach = context.server.reach();
+    Walk { reach, plane, listing, pattern: None, vacant: None, bytes_max, pool, has_locks }
 }
 
 /// `DBSIZE`

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_api::glob;
 use caskade_base::databases::{Namespace, name_of};
+use caskade_base::id::Partition;
 use caskade_base::pool::{Grant, Pool, READ_COPIES, Share};
 use caskade_data::{Listing, Plane, Reach, Workspace};
 use caskade_kv::collection::Kind;
@@ -48,6 +49,8 @@ pub(super) struct Walk {
     pub(super) reach: Reach,
     pub(super) listing: Listing,
     pub(super) pattern: Option<Bytes>,
+    /// The partitions that it skips, if they are known.
+    pub(super) vacant: Option<Vec<Partition>>,
     /// Upper bound of the bytes of one list.
     pub(super) bytes_max: usize,
     pub(super) pool: Arc<Pool>,
@@ -76,15 +79,30 @@ impl Walk {
     }
 
     async fn unreserved_page(&self, cursor: u64, limit: usize) -> Result<ScanPage, Refusal> {
-        let mut page =
-            Box::pin(self.plane.walker().scan_within(self.reach, self.listing, cursor, limit)).await?;
+        let among = (self.reach, self.vacant.clone());
+        let mut page = Box::pin(self.plane.walker().scan_within(among, self.listing, cursor, limit)).await?;
         page.keys.retain(|key| self.has_name(key));
         Room::new(self.bytes_max).take_all(&page.keys)?;
         Ok(page)
     }
 
-    /// Returns all selected keys, as one page.
+    /// Returns all selected keys of one state, as one page.
     pub(super) async fn all(self) -> Result<ScanPage, Refusal> {
+        let pattern = self.pattern.clone().unwrap_or(Bytes::from_static(b"*"));
+        let walk = |vacant| Self { vacant, ..self.clone() }.all_pages();
+        let listed = self.plane.walker().list_at_once((self.reach, self.listing.namespace, pattern), walk);
+        let ((mut all, mut memory), changed) = Box::pin(listed).await?;
+        all.keys.retain(|key| !changed.contains_key(key));
+        all.keys.extend(
+            changed.into_iter().filter(|(key, is_live)| *is_live && self.has_name(key)).map(|it| it.0),
+        );
+        Room::new(self.bytes_max).take_all(&all.keys)?;
+        memory.set(memory_of(&all.keys));
+        Ok(keep(all, memory))
+    }
+
+    /// Returns the selected keys of all pages, and their memory.
+    async fn all_pages(self) -> Result<(ScanPage, Grant), Refusal> {
         let (mut all, mut room) = (ScanPage::default(), Room::new(self.bytes_max));
         let (mut memory, mut bytes) = (self.pool.grant(Share::Work), 0);
         loop {
@@ -107,17 +125,14 @@ impl Walk {
             }
             all.next = page.next;
             if all.next == 0 {
-                return Ok(keep(all, memory));
+                return Ok((all, memory));
             }
         }
     }
 
     /// Returns the number of all keys of the database.
     pub(super) async fn count(self) -> Result<u64, Failure> {
-        match self.reach {
-            Reach::Cluster => self.plane.walker().count_of(self.listing.namespace.stored).await,
-            Reach::OwnPartitions => self.plane.walker().count_own(self.listing.namespace.stored).await,
-        }
+        Box::pin(self.plane.walker().count_at_once(self.reach, self.listing.namespace)).await
     }
 
     /// Returns one of the first keys after a random cursor.
