@@ -8,7 +8,7 @@
 
 mod pause;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -98,6 +98,24 @@ pub fn name_of(key: &[u8]) -> &[u8] {
     client_key(key).map_or(key, |(_, _, name)| name)
 }
 
+/// A flush that is committed, and whose keys may not all be removed yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Flush {
+    /// Its stored databases; `None`: all.
+    pub stored: Option<BTreeSet<Database>>,
+    /// The positions of the keys that its transaction has written behind it.
+    pub kept: BTreeSet<u64>,
+    /// Whether it has taken so long that its hold no longer stops the clients of other databases.
+    pub is_long: bool,
+}
+
+impl Flush {
+    /// Returns whether it removes the keys of a stored database.
+    pub fn covers(&self, stored: Database) -> bool {
+        self.stored.as_ref().is_none_or(|all| all.contains(&stored))
+    }
+}
+
 /// The stored database of each number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Numbering {
@@ -111,6 +129,12 @@ pub struct Numbering {
     /// The database that must be empty for the change under way. No popped element may return to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vacated: Option<u16>,
+    /// The name by which a flush recognizes its own hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
+    /// The flush for which the numbering is held.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flush: Option<Flush>,
     /// For each number, how often it has got other stored keys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub changes: BTreeMap<u16, u64>,
@@ -155,9 +179,23 @@ impl Numbering {
     }
 
     /// Returns the number of the database whose clients wait for its mover.
-    #[inline]
     pub fn paused(&self) -> Option<u16> {
         if self.is_paused { self.databases.moving().map(|moving| moving.database) } else { None }
+    }
+
+    /// Returns whether the hold is that of a long flush, which stops only the clients of its databases.
+    pub fn has_long_flush(&self) -> bool {
+        self.flush.as_ref().is_some_and(|flush| flush.is_long)
+    }
+
+    /// Returns whether a long flush removes the keys of the database with this number.
+    pub fn is_flushing(&self, number: u16) -> bool {
+        self.flush.as_ref().is_some_and(|flush| flush.is_long && flush.covers(self.databases.stored(number)))
+    }
+
+    /// Returns whether commands on the keys of the database with this number may start.
+    pub fn is_open(&self, number: u16) -> bool {
+        (!self.is_held || self.has_long_flush()) && !self.is_flushing(number) && self.paused() != Some(number)
     }
 
     /// Returns the number of a stored key's database, and the client's name of the key; `None` if it is
@@ -274,7 +312,7 @@ impl Directory {
 pub struct DirectoryUser {
     directory: Arc<Directory>,
     inside: Arc<AtomicU64>,
-    /// Stamp of the numbering that the connection knows, which is not held; [`OUTSIDE`] if it knows none.
+    /// Stamp of the numbering that the connection knows, which is open; [`OUTSIDE`] if it knows none.
     known: u64,
 }
 
@@ -305,17 +343,23 @@ impl DirectoryUser {
         self.inside.store(OUTSIDE, Ordering::Release);
     }
 
-    /// Returns whether the present numbering pauses the database with this number.
-    pub fn is_paused(&self, number: u16) -> bool {
-        self.directory.present().paused() == Some(number)
+    /// Waits for a hold, and then leaves as soon as the commands in flight have `ended`. So a client that
+    /// does not read their replies keeps no change waiting.
+    pub async fn leave_at_hold(&self, ended: impl Future<Output = ()>) {
+        self.directory.wait_for(|numbering| numbering.is_held).await;
+        ended.await;
+        self.leave();
     }
 
-    /// Leaves, and waits for a numbering that is not held and does not pause this database, without a time
-    /// limit. Cancel safe.
+    /// Returns the numbering of this node.
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.directory
+    }
+
+    /// Leaves, and waits for a numbering that is open for this database, without a time limit. Cancel safe.
     pub async fn renew(&mut self, number: u16) -> Arc<Numbering> {
         self.leave();
-        let is_open = |numbering: &Numbering| !numbering.is_held && numbering.paused() != Some(number);
-        let (numbering, stamp) = self.directory.stamped(is_open).await;
+        let (numbering, stamp) = self.directory.stamped(|numbering| numbering.is_open(number)).await;
         self.known = stamp;
         numbering
     }

@@ -214,6 +214,9 @@ pub enum Action {
         /// The new expiry.
         expiry: ExpiryPolicy,
     },
+    /// Deletes as [`Action::Delete`] does, up to this cluster time. Afterwards it changes nothing, and
+    /// answers [`Outcome::Unmet`](super::Outcome::Unmet). Protocol 7.
+    DeleteUntil(u64),
 }
 
 /// Condition for setting an expiry.
@@ -264,7 +267,7 @@ impl Action {
                 !return_old && !matches!(condition, Condition::Value(_))
             }
             Self::ReadWhole | Self::ReadRecord | Self::Inspect | Self::Stamp { .. } => true,
-            Self::Delete | Self::Expire(..) | Self::Persist => true,
+            Self::Delete | Self::DeleteUntil(_) | Self::Expire(..) | Self::Persist => true,
             // The inner action is checked when it is evaluated.
             Self::IfVersion(..) => true,
             _ => false,

@@ -44,7 +44,8 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
             let effect = write(value, *user_flags, *expiry, current, live, at);
             (effect, Outcome::Set { version: Some(at.version), old })
         }
-        Action::Delete => (remove(current), Outcome::Changed(live.is_some())),
+        Action::DeleteUntil(until_ms) if at.now_ms > *until_ms => (Effect::Nothing, Outcome::Unmet),
+        Action::Delete | Action::DeleteUntil(_) => (remove(current), Outcome::Changed(live.is_some())),
         Action::DeleteIf(comparison) => match live {
             Some(entry) if comparison.holds(Some(&entry.value)) => (remove(current), Outcome::Changed(true)),
             _ => (Effect::Nothing, Outcome::Changed(false)),

@@ -92,7 +92,13 @@ impl Member {
 
     /// Returns the newest change of the shared state, if this node is current.
     pub(crate) fn current_epoch(&self) -> Option<Epoch> {
-        self.is_current().then(|| self.topology.state().shared_epoch())
+        self.is_current().then(|| self.needed_epoch())
+    }
+
+    /// Returns the epoch that a node which is not current must apply before it runs a request. It includes
+    /// the holds of the numbering, because a flush does not wait for the nodes that are down (rule R34).
+    fn needed_epoch(&self) -> Epoch {
+        self.topology.state().shared_epoch().max(self.plane.directory().present().since)
     }
 
     /// Waits until this node has applied every change that was acknowledged before the call. Has no time
@@ -146,7 +152,7 @@ impl Member {
         if voter == self.id {
             // A coordinator whose disk has failed has no lease, but all committed changes.
             self.topology.confirm_leadership().await.ok()?;
-            return Some(self.topology.state().shared_epoch());
+            return Some(self.needed_epoch());
         }
         if !self.topology.state().uses_protocol_7() {
             return None;

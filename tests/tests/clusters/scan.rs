@@ -1,6 +1,7 @@
 //! SCAN returns a key that exists from the beginning to the end of a walk at least once, whatever happens to
 //! the cluster meanwhile. CASK.RANGE returns it exactly once and in order.
 
+mod at_once;
 mod few_keys;
 
 use std::collections::BTreeSet;

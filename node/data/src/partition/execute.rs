@@ -389,12 +389,13 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         if needs_no_state(action, notified) {
             return Ok((None, false));
         }
-        if action.writes()
-            && let Some(pending) = self.newest_pending(key)
-        {
+        let writes = action.writes();
+        if writes && let Some(pending) = self.newest_pending(key) {
             return Ok((entry(pending.clone()), self.is_in_doubt(key)));
         }
-        let is_outlined = matches!(action, Action::Delete) && self.revealed(key).is_none();
+        let is_outlined = writes
+            && matches!(action, Action::Delete | Action::DeleteUntil(_))
+            && self.revealed(key).is_none();
         match if is_outlined { node.outline(key) } else { self.visible(node, key) } {
             Ok(found) => Ok((found.and_then(entry), false)),
             // Only its events depend on the former state: a damaged record can always be replaced.

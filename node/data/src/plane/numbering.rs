@@ -47,6 +47,8 @@ pub struct Numberings {
     awaited: AtomicU64,
     /// Epoch that this process has confirmed. Locked while it is written.
     confirmed: Mutex<Epoch>,
+    /// Number of the names that this process has given to the authors of holds.
+    authors: AtomicU64,
 }
 
 impl Numberings {
@@ -54,7 +56,13 @@ impl Numberings {
         let (shared, walker) = (&cells.shared, Walker::new(cells));
         let awaited = confirmed_in(&shared.engine);
         shared.databases.adopt(Numbering { is_held: awaited > 0, ..Numbering::default() });
-        Self { shared: Arc::clone(shared), walker, awaited: awaited.into(), confirmed: Mutex::default() }
+        Self {
+            shared: Arc::clone(shared),
+            walker,
+            awaited: awaited.into(),
+            confirmed: Mutex::default(),
+            authors: 0.into(),
+        }
     }
 
     /// Adopts the numbering of a newly committed state.
@@ -68,7 +76,7 @@ impl Numberings {
         {
             self.awaited.store(0, Ordering::Relaxed);
         } else {
-            numbering.is_held = true;
+            (numbering.is_held, numbering.flush) = (true, None);
         }
         state.documents.get(&DocumentName::PAUSE).into_iter().for_each(|it| self.directory().adopt_pause(it));
         if self.shared.databases.adopt(numbering) {
@@ -79,6 +87,12 @@ impl Numberings {
     /// Returns the numbering of this node, and its users.
     pub fn directory(&self) -> &Arc<Directory> {
         &self.shared.databases
+    }
+
+    /// Returns a name for the author of a hold that no other one has.
+    pub fn new_author(&self) -> String {
+        let number = self.authors.fetch_add(1, Ordering::Relaxed);
+        format!("{} {} {number}", self.shared.node, self.shared.time.now_ms())
     }
 
     /// Returns whether a stored database had no key at one instant during the call; `None`: any database.

@@ -26,12 +26,12 @@ const TRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Walker {
     /// Has those partitions emptied whose primaries agree. `only`: all other databases must stay.
+    /// Returns the number of the primaries that have stopped for it.
     ///
     /// # Errors
-    /// A node has not answered. It may still empty its partitions, within the time limit of a request.
-    pub async fn empty_partitions(&self, only: Option<Database>) -> Result<(), Failure> {
+    /// A node has not answered. It may still stop its primaries, up to the cluster time `until_ms`.
+    pub async fn empty_partitions(&self, only: Option<Database>, until_ms: u64) -> Result<u64, Failure> {
         let by_node = self.by_primary(all_partitions()).ok();
-        let until_ms = self.shared.time.now_ms() + self.shared.live.request_timeout_ms();
         let ask = async |(node, partitions): (NodeId, Vec<Partition>)| {
             let emptying = Emptying { partitions, only, until_ms };
             let answer = match node == self.shared.node {
@@ -39,9 +39,9 @@ impl Walker {
                 false => self.shared.ask(node, &Request::Empty(emptying)).await,
             };
             let failure = || format!("node {} did not answer; repeat the command", self.shared.name_of(node));
-            if matches!(answer, Answer::Count(_)) { Ok(()) } else { Err(Failure::Unknown(failure())) }
+            if let Answer::Count(stopped) = answer { Ok(stopped) } else { Err(Failure::Unknown(failure())) }
         };
-        join_all(by_node.into_iter().flatten().map(ask)).await.into_iter().collect()
+        join_all(by_node.into_iter().flatten().map(ask)).await.into_iter().sum()
     }
 
     /// Stops this node's primaries that agree to an empty term.

@@ -27,6 +27,7 @@ pub mod threads;
 use std::future::poll_fn;
 use std::io;
 use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -34,7 +35,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use caskade_base::mutation::{Mutation, planted};
 use caskade_base::pool::WRITTEN_COPIES;
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -582,11 +583,17 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         if len > BATCHED_BYTES_MAX {
             self.memory.weigh_at_least(self.weight());
         }
+        let (parts, settled) = self.pipeline.output_parts();
+        let (user, killed) = (self.protocol.user(), self.protocol.killed());
+        // CLIENT KILL also ends a client that does not read its replies, and no flush waits for it.
+        let stalled = async move {
+            let left = user.leave_at_hold(settled).then(|()| std::future::pending::<()>());
+            select(pin!(killed), pin!(left)).await;
+        };
         tokio::select! {
             biased;
-            written = self.memory.send(&mut self.stream, self.pipeline.output_parts(), has_more) => written?,
-            // CLIENT KILL also ends a client that does not read its replies.
-            () = self.protocol.killed() => return Err(io::ErrorKind::ConnectionAborted.into()),
+            written = self.memory.send(&mut self.stream, parts, has_more) => written?,
+            () = stalled => return Err(io::ErrorKind::ConnectionAborted.into()),
         }
         self.pipeline.clear_output();
         Ok(())

@@ -177,12 +177,19 @@ impl<R: PendingReply> Pipeline<R> {
         self.output.capacity() + self.large.as_ref().map_or(0, |(value, _)| value.len())
     }
 
-    /// Returns all parts of the output, in their order.
-    pub(crate) fn output_parts(&self) -> [&[u8]; 3] {
-        match &self.large {
+    /// Returns all parts of the output in their order, and a wait until all pending replies are complete.
+    pub(crate) fn output_parts(&mut self) -> ([&[u8]; 3], impl Future<Output = ()>) {
+        let parts: [&[u8]; 3] = match &self.large {
             Some((value, after)) => [&self.output, value, after],
             None => [&self.output, &[], &[]],
-        }
+        };
+        let all = &mut self.pending;
+        let settled = async move {
+            for pending in all {
+                poll_fn(|cx| pending.reply.poll_settled(cx)).await;
+            }
+        };
+        (parts, settled)
     }
 
     /// Removes the oldest pending reply and its claims, if it is complete and the output has room.

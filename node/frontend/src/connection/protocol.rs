@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use caskade_base::databases::DirectoryUser;
 
 use super::pipeline::{Pending, PendingReply, Pipeline};
 use crate::clients::departure::Departure;
@@ -208,6 +209,9 @@ pub(crate) trait ClientProtocol: Send + Sized + 'static {
 
     /// Frees the unused buffers of an idle connection.
     fn release(&mut self) {}
+
+    /// Returns the connection as a change of the databases sees it.
+    fn user(&self) -> &DirectoryUser;
 
     /// Updates the connection's entry in the list of clients, before the connection waits. `input_bytes`:
     /// bytes read and not yet parsed.

@@ -1,167 +1,257 @@
-//! Removes every key of a database, or of all: a walk over all keys that deletes each with its own operation.
-//! A large flush first has whole partitions dropped.
+//! Removes the keys of some databases, or of all, at one moment (rule R34).
 //!
-//! A command could move data behind the walk, so all other commands on keys wait during it ([`Standstill`]).
-//! A flush of many keys first walks beside the clients, and stops them only for the keys that are left. If
-//! the nodes cannot be stopped, it repeats the walk instead. An empty database needs no walk and no write.
-//! The number of in-flight operations is bounded. The clients of this node that cache values get one
-//! invalidation of all keys before the walk.
+//! A flush stops the commands on keys ([`Standstill`]), and commits itself as a part of the held numbering.
+//! Then it deletes each key; a large flush first has whole partitions dropped. Invariant: no client uses a
+//! flushed database before that has ended. If the flushing node fails, another one completes the flush.
+//! A flush gives up only if a partition refuses its deletions. An empty database needs no walk and no write.
+//! The clients of this node that cache values get one invalidation of all keys before the walk.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_base::databases::Namespace;
+use caskade_base::databases::{Flush, Namespace, Numbering};
 use caskade_base::tracking::Invalidation;
-use caskade_data::Listing;
+use caskade_data::{DatabaseSizes, Listing, Plane};
+use caskade_engine::replicated::position_of;
 use caskade_kv::{Action, Failure, Operation, Outcome};
+use tokio::time::{Instant, sleep};
 
-use crate::databases::Standstill;
+use super::standstill::Standstill;
 use crate::node::Node;
 
 /// Keys of one step of the walk: their deletes are in flight at the same time.
 const IN_FLIGHT_MAX: usize = 256;
-/// Keys from which on partitions are dropped. That pauses their requests, and gives readers of changes a gap.
+/// Keys from which on partitions are dropped. That gives readers of changes a gap.
 const LARGE_KEYS: u64 = 50_000;
-/// Upper bound of the keys of a flush for whose whole walk the other clients wait.
-const AT_ONCE_KEYS_MAX: u64 = 4096;
-/// Upper bound of the last walks of a flush that could not stop the other clients.
-const WALKS_MAX: usize = 3;
-/// Attempts to count the keys. Each waits a second for a primary, so together they outlast a failover.
-const COUNT_TRIES: usize = 4;
+/// Upper bound of the kept keys that the numbering names. No other node can complete a flush that keeps more.
+const KEPT_MAX: usize = 10_000;
+/// Longest time for which a flush tries without removing a key. It outlasts a failover.
+const STUCK_MAX: Duration = Duration::from_secs(15);
+/// Pause after a failed count or walk.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Removes all keys but those of `kept`. Returns how many existed.
+/// Removes the keys of a stored database; `None`: of all. Returns how many existed.
 ///
 /// # Errors
-/// The first failure of a scan or a delete. Keys before it are removed, keys after it are not. The caller may
-/// retry.
-pub async fn flush(node: &dyn Node, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
-    flush_of(node, None, kept).await
-}
-
-/// Removes the keys of one stored database as [`flush`] does.
-pub(crate) async fn flush_database(
-    node: &dyn Node,
-    stored: u16,
-    kept: &HashSet<Bytes>,
-) -> Result<u64, Failure> {
-    flush_of(node, Some(stored), kept).await
-}
-
-async fn flush_of(node: &dyn Node, only: Option<u16>, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
-    node.plane().tracking().invalidate(&Invalidation::All);
-    if node.plane().numberings().is_empty(only).await {
+/// No key was removed, unless the failure is [`Failure::Unknown`].
+pub(crate) async fn flush(node: &dyn Node, only: Option<u16>) -> Result<u64, Failure> {
+    let plane = node.plane();
+    if plane.numberings().is_empty(only).await {
+        plane.tracking().invalidate(&Invalidation::All);
         return Ok(0);
     }
-    let counted = count(node, only).await;
-    match remove_counted(node, only, kept, counted).await {
-        // That error promises that nothing has changed, but other partitions may have had enough copies.
-        Err(failure)
-            if failure.is_no_replicas() && (counted.is_none() || count(node, only).await != counted) =>
-        {
-            Err(Failure::Refused("some partitions have too few copies for min_replicas_to_write".to_owned()))
-        }
-        result => result,
-    }
+    let number = only.map(|stored| plane.directory().present().databases.number_of(stored));
+    let standstill = prepare(node).await?;
+    // A SWAPDB may have come first.
+    let stored = number.map(|number| BTreeSet::from([standstill.numbering().databases.stored(number)]));
+    conclude(standstill, stored, &[]).await
 }
 
-async fn remove_counted(
-    node: &dyn Node,
-    only: Option<u16>,
-    kept: &HashSet<Bytes>,
-    counted: Option<u64>,
-) -> Result<u64, Failure> {
-    let mut removed = 0;
-    // Without a count the walk reports the cause, and no other client waits for that.
-    if counted.is_none_or(|keys| keys > AT_ONCE_KEYS_MAX) {
-        let dropped = counted.filter(|keys| *keys >= LARGE_KEYS && kept.is_empty());
-        if dropped.is_some() {
-            node.plane().walker().empty_partitions(only).await?;
+/// Stops the other clients, once all partitions have a primary.
+///
+/// # Errors
+/// No key has changed.
+pub(crate) async fn prepare(node: &dyn Node) -> Result<Standstill<'_>, Failure> {
+    let deadline = Instant::now() + Duration::from_millis(node.plane().limits().request_timeout_ms);
+    while let Err(failure) = node.plane().walker().count_databases().await {
+        if Instant::now() >= deadline {
+            return Err(failure);
         }
-        removed = walk(node, only, kept).await?.max(dropped.unwrap_or(0));
-        if node.plane().numberings().is_empty(only).await {
-            return Ok(removed);
-        }
+        sleep(RETRY_PAUSE).await;
     }
-    let directory = node.plane().directory();
-    let number = only.map(|stored| directory.present().databases.number_of(stored));
-    let standstill = Standstill::begin(node).await;
-    // A SWAPDB may have come first. A flush that has had no effect yet then follows it.
-    let stored = number.map(|number| directory.present().databases.stored(number));
-    let rest = match stored == only || removed == 0 && kept.is_empty() {
-        true => last_walks(node, stored, kept, standstill.as_ref()).await,
-        false => Err(Failure::Refused("SWAPDB has given the other keys another number".to_owned())),
+    Standstill::begin(node).await
+}
+
+/// Removes all keys but `kept` from some stored databases, or from all, and ends the standstill. Returns how
+/// many existed.
+///
+/// # Errors
+/// No key was removed, unless the failure is [`Failure::Unknown`].
+pub(crate) async fn conclude(
+    standstill: Standstill<'_>,
+    stored: Option<BTreeSet<u16>>,
+    kept: &[Bytes],
+) -> Result<u64, Failure> {
+    let flush = Flush { stored, kept: kept.iter().map(|key| position_of(key)).collect(), is_long: false };
+    if !standstill.commit((flush.kept.len() <= KEPT_MAX).then(|| flush.clone())).await {
+        return Err(lost());
+    }
+    let is_lasting = |failure: &Failure| {
+        failure.is_no_replicas() || !matches!(failure, Failure::Refused(_) | Failure::Unknown(_))
     };
-    if let Some(standstill) = standstill {
-        standstill.end(node).await;
-    }
-    Ok(removed + rest?)
+    complete(standstill, &flush, is_lasting).await
 }
 
-async fn count(node: &dyn Node, only: Option<u16>) -> Option<u64> {
-    let (mut counted, mut tries) = (node.plane().walker().count_databases().await, 1..COUNT_TRIES);
-    while counted.is_err() && tries.next().is_some() {
-        counted = node.plane().walker().count_databases().await;
+/// Completes the flush of a hold that its author has abandoned, unless another node does.
+pub(super) async fn take_over(node: &dyn Node, abandoned: Numbering, flush: &Flush) {
+    let Some(standstill) = Standstill::take_over(node, abandoned).await else { return };
+    // No client learns of a failure, so each one gets the whole time to pass.
+    if let Ok(keys) = complete(standstill, flush, |_| false).await {
+        tracing::info!(keys, "completed a flush that its node has abandoned");
     }
-    let mut sizes = counted.ok()?;
-    sizes.retain(|stored, _| only.is_none_or(|only| only == *stored));
-    Some(sizes.values().map(|size| size.keys).sum())
 }
 
-/// Walks once in a standstill, and otherwise until a walk finds no key, at most [`WALKS_MAX`] times.
-async fn last_walks(
-    node: &dyn Node,
-    only: Option<u16>,
-    kept: &HashSet<Bytes>,
-    standstill: Option<&Standstill>,
+/// Checks that a command which does not wait for a database may use its keys.
+///
+/// # Errors
+/// A long flush removes them.
+pub(crate) fn check_unflushed(numbering: &Numbering, number: u16) -> Result<(), Failure> {
+    if !numbering.is_flushing(number) {
+        return Ok(());
+    }
+    Err(Failure::Refused(format!(
+        "a flush is removing the keys of database {number}; nothing was done; retry"
+    )))
+}
+
+/// `is_lasting`: whether a failure ends the flush at once.
+async fn complete(
+    standstill: Standstill<'_>,
+    flush: &Flush,
+    is_lasting: fn(&Failure) -> bool,
 ) -> Result<u64, Failure> {
-    let mut removed = 0;
-    for _ in 0..WALKS_MAX {
-        let found = walk(node, only, kept).await?;
-        removed += found;
-        if found == 0 || standstill.is_some_and(|it| it.is_unbroken(node)) {
-            break;
-        }
+    let plane = standstill.node.plane();
+    plane.tracking().invalidate(&Invalidation::All);
+    let mut removal = Removal { standstill: &standstill, plane, flush, removed: 0, doubted_ms: None };
+    let result = standstill.during(removal.run(is_lasting)).await;
+    let (removed, has_effect) = (removal.removed, removal.removed > 0 || removal.doubted_ms.is_some());
+    // A release could overtake the node that continues, and its deletions would then meet later writes.
+    if standstill.is_lost() {
+        return Err(lost());
     }
-    Ok(removed)
+    standstill.end().await;
+    result.map(|()| removed).map_err(|failure| {
+        tracing::warn!(%failure, removed, "a flush has left keys; send it again");
+        match failure {
+            _ if !has_effect => failure,
+            // That text promises that nothing has changed.
+            _ if failure.is_no_replicas() => {
+                partly("some partitions have too few copies for min_replicas_to_write")
+            }
+            _ => partly(&failure.to_string()),
+        }
+    })
 }
 
-/// Removes the keys that exist from the begin of the call to its end.
-async fn walk(node: &dyn Node, only: Option<u16>, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
-    // This walk waits for a failover, which the count does not.
-    let mut removed = remove(node, only.unwrap_or(0), kept).await?;
-    if only.is_none() {
-        for stored in node.plane().walker().count_databases().await?.into_keys().filter(|stored| *stored != 0)
-        {
-            removed += remove(node, stored, kept).await?;
-        }
-    }
-    Ok(removed)
+fn partly(why: &str) -> Failure {
+    Failure::Unknown(format!("some keys were removed, not all: {why}"))
 }
 
-async fn remove(node: &dyn Node, stored: u16, kept: &HashSet<Bytes>) -> Result<u64, Failure> {
-    // In all partitions: a write whose outcome was unknown may have arrived after a change of the placement.
-    let listing = Listing { namespace: Namespace { stored, is_together: false }, type_flags: None };
-    let (mut removed, mut cursor) = (0, 0);
-    loop {
-        let page = node.plane().walker().scan_of(listing, cursor, IN_FLIGHT_MAX).await?;
-        let mut keys = page.keys.into_iter().filter(|key| !kept.contains(key)).peekable();
-        // A page may be longer than requested.
-        while keys.peek().is_some() {
-            let step = keys.by_ref().take(IN_FLIGHT_MAX);
-            let tickets: Vec<_> =
-                step.map(|key| node.plane().submit(Operation { key, action: Action::Delete })).collect();
-            // No deletion may follow the reply, even after a failure.
-            let mut outcomes = Vec::with_capacity(tickets.len());
-            for ticket in tickets {
-                outcomes.push(ticket.wait().await);
+fn lost() -> Failure {
+    Failure::Unknown(
+        "the coordinator did not confirm the flush in time; it may or may not take effect; DBSIZE shows which"
+            .to_owned(),
+    )
+}
+
+/// The deletions of one node for a flush.
+struct Removal<'a> {
+    standstill: &'a Standstill<'a>,
+    plane: &'a Plane,
+    flush: &'a Flush,
+    removed: u64,
+    /// Cluster time up to which a deletion without an answer may take effect.
+    doubted_ms: Option<u64>,
+}
+
+impl Removal<'_> {
+    /// Walks until no key is left. Then waits until no deletion can follow, also after a failure.
+    async fn run(&mut self, is_lasting: fn(&Failure) -> bool) -> Result<(), Failure> {
+        let (mut deadline, mut may_drop) = (Instant::now() + STUCK_MAX, self.flush.kept.is_empty());
+        let result = loop {
+            let before = self.removed;
+            let walked = self.walk(std::mem::take(&mut may_drop)).await;
+            if self.removed > before {
+                deadline = Instant::now() + STUCK_MAX;
             }
-            for outcome in outcomes {
-                removed += u64::from(outcome? == Outcome::Changed(true));
+            match walked {
+                Ok(false) => break Ok(()),
+                Err(failure) if is_lasting(&failure) || self.standstill.is_lost() => break Err(failure),
+                Err(failure) if Instant::now() >= deadline => break Err(failure),
+                Ok(true) if Instant::now() >= deadline => {
+                    break Err(Failure::Refused("the primaries receive the deletions too late".to_owned()));
+                }
+                Ok(true) => {}
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        };
+        if let Some(until_ms) = self.doubted_ms {
+            self.standstill.outlast(until_ms).await;
+        }
+        result
+    }
+
+    /// Deletes the keys that exist from the begin of the call to its end. Returns whether it has found any.
+    async fn walk(&mut self, may_drop: bool) -> Result<bool, Failure> {
+        let mut sizes: DatabaseSizes = self.plane.walker().count_databases().await?;
+        sizes.retain(|stored, size| size.keys > 0 && self.flush.covers(*stored));
+        let keys: u64 = sizes.values().map(|size| size.keys).sum();
+        let is_dropped = may_drop && keys >= LARGE_KEYS && self.drop_partitions().await?;
+        let (before, mut has_found) = (self.removed, false);
+        // Without a walk of its own, a partition that has lost records would pass for empty (rule R4).
+        let named = self.flush.stored.clone().unwrap_or_else(|| BTreeSet::from([0]));
+        for stored in named.into_iter().chain(sizes.into_keys()).collect::<BTreeSet<u16>>() {
+            let walked = self.remove(stored).await;
+            if is_dropped {
+                self.removed = before + keys;
+            }
+            has_found |= walked?;
+        }
+        Ok(has_found)
+    }
+
+    /// Returns whether a partition may have been dropped.
+    async fn drop_partitions(&mut self) -> Result<bool, Failure> {
+        let only = match &self.flush.stored {
+            Some(stored) if stored.len() > 1 => return Ok(false),
+            stored => stored.as_ref().and_then(BTreeSet::first).copied(),
+        };
+        let until_ms = self.standstill.until_ms().await.ok_or_else(lost)?;
+        let stopped = self.plane.walker().empty_partitions(only, until_ms).await;
+        if stopped.is_err() {
+            self.doubted_ms = Some(until_ms);
+        }
+        Ok(stopped != Ok(0))
+    }
+
+    async fn remove(&mut self, stored: u16) -> Result<bool, Failure> {
+        // In all partitions: a write whose outcome was unknown may have arrived after a change of the
+        // placement.
+        let listing = Listing { namespace: Namespace { stored, is_together: false }, type_flags: None };
+        let (mut has_found, mut cursor) = (false, 0);
+        loop {
+            let mut page = self.plane.walker().scan_of(listing, cursor, IN_FLIGHT_MAX).await?;
+            page.keys.retain(|key| !self.flush.kept.contains(&position_of(key)));
+            has_found |= !page.keys.is_empty();
+            // A page may be longer than requested.
+            for keys in page.keys.chunks(IN_FLIGHT_MAX) {
+                self.delete(keys).await?;
+            }
+            cursor = page.next;
+            if cursor == 0 {
+                return Ok(has_found);
             }
         }
-        cursor = page.next;
-        if cursor == 0 {
-            return Ok(removed);
+    }
+
+    async fn delete(&mut self, keys: &[Bytes]) -> Result<(), Failure> {
+        let until_ms = self.standstill.until_ms().await.ok_or_else(lost)?;
+        let action =
+            if self.plane.state().uses_protocol_7() { Action::DeleteUntil(until_ms) } else { Action::Delete };
+        let submit = |key: &Bytes| self.plane.submit(Operation { key: key.clone(), action: action.clone() });
+        let mut result = Ok(());
+        for ticket in Vec::from_iter(keys.iter().map(submit)) {
+            match ticket.wait().await {
+                Ok(outcome) => self.removed += u64::from(outcome == Outcome::Changed(true)),
+                Err(failure) => {
+                    if matches!(failure, Failure::Unknown(_)) {
+                        self.doubted_ms = Some(until_ms);
+                    }
+                    result = result.and(Err(failure));
+                }
+            }
         }
+        result
     }
 }

@@ -2,14 +2,16 @@
 //!
 //! A change takes three entries of the topology log: it holds the old numbering, holds the new one, and
 //! releases it. Each hold ends only when all members have confirmed it. So no two nodes ever run commands
-//! under different numberings. Any node releases a hold that its author has abandoned. A flush holds the
+//! under different numberings. Any node releases a hold that its author has abandoned. A [`flush`] holds the
 //! numbering without a change, so that no other command runs beside it. The steps of [`moves`] are changes,
 //! too.
 
+pub(super) mod abandoned;
 pub(crate) mod capacity;
 pub(super) mod continuity;
-pub mod flush;
+pub(crate) mod flush;
 pub(super) mod moves;
+mod standstill;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use caskade_base::databases::{Directory, DirectoryUser, Namespace, Numbering};
 use caskade_base::documents::DocumentName;
 use caskade_data::Plane;
 use caskade_kv::Failure;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use self::moves::{Bar, Step};
 use super::node::Node;
@@ -37,8 +39,10 @@ pub(super) struct Selected {
     namespace: Namespace,
     /// The pass by which the mover of a database has selected the spare one.
     pass: Option<u16>,
-    /// Whether a move keeps the connection from the keys, by `numbering`.
+    /// Whether a move or a long flush keeps the connection from the keys, by `numbering`.
     is_barred: bool,
+    /// Whether `numbering` is open for the database.
+    is_open: bool,
     numbering: Arc<Numbering>,
 }
 
@@ -46,9 +50,11 @@ impl Selected {
     /// Registers a connection, which begins in database 0.
     pub(super) fn new(directory: &Arc<Directory>) -> (Self, DirectoryUser) {
         let (user, numbering) = DirectoryUser::new(directory);
-        let namespace = numbering.namespace(0);
-        // Database 0 is never the spare one.
-        (Self { number: 0, namespace, pass: None, is_barred: false, numbering }, user)
+        let namespace = Namespace::default();
+        let mut selected =
+            Self { number: 0, namespace, pass: None, is_barred: false, is_open: true, numbering };
+        selected.follow();
+        (selected, user)
     }
 
     pub(super) fn number(&self) -> u16 {
@@ -101,14 +107,15 @@ impl Selected {
 
     fn follow(&mut self) {
         self.namespace = self.numbering.namespace(self.number);
-        self.is_barred = self.check_in(&self.numbering).is_err();
+        self.is_barred = self.check_in(&self.numbering).is_err() || self.numbering.is_flushing(self.number);
+        self.is_open = self.numbering.is_open(self.number);
     }
 
     /// Returns whether a command on keys may start. If not, the connection must finish its commands, and call
     /// [`Selected::renew`].
     #[inline]
     pub(super) fn enter(&self, user: &DirectoryUser) -> bool {
-        user.enter() && self.numbering.paused() != Some(self.number)
+        user.enter() && self.is_open
     }
 
     /// Waits for the present numbering, and for the end of its database's pause. The connection has no
@@ -118,8 +125,10 @@ impl Selected {
     /// The numbering stays held.
     pub(super) async fn renew(&mut self, user: &mut DirectoryUser) -> Result<(), Failure> {
         // A pause ends with a hold.
-        let limit = if user.is_paused(self.number) { HOLD_MAX + WAIT_MAX } else { WAIT_MAX };
-        self.numbering = timeout(limit, user.renew(self.number)).await.map_err(|_| held())?;
+        let directory = Arc::clone(user.directory());
+        let limit =
+            if directory.present().paused() == Some(self.number) { HOLD_MAX + WAIT_MAX } else { WAIT_MAX };
+        self.numbering = beyond_flush(&directory, limit, user.renew(self.number)).await?;
         self.follow();
         Ok(())
     }
@@ -141,6 +150,26 @@ impl Selected {
                 return Ok(());
             }
             self.renew(user).await?;
+        }
+    }
+}
+
+/// Limits a wait for the end of a hold. The time begins again while a long flush is renewed, because the
+/// clients of Redis wait for a flush of any length.
+async fn beyond_flush<T>(
+    directory: &Directory,
+    limit: Duration,
+    wait: impl Future<Output = T>,
+) -> Result<T, Failure> {
+    let mut wait = std::pin::pin!(wait);
+    loop {
+        let since = directory.present().since;
+        if let Ok(result) = timeout(limit, &mut wait).await {
+            return Ok(result);
+        }
+        let present = directory.present();
+        if present.since == since || !present.has_long_flush() {
+            return Err(held());
         }
     }
 }
@@ -285,44 +314,6 @@ pub(super) async fn change(node: &dyn Node, mut change: Change) -> Result<Databa
     Ok(changed.databases)
 }
 
-/// A hold during which only its author uses keys.
-pub(super) struct Standstill {
-    held: Numbering,
-    /// Whether the commands in flight have ended on all nodes that are up.
-    is_settled: bool,
-}
-
-impl Standstill {
-    /// Stops the commands on keys of all other connections, for at most [`HOLD_MAX`]. The caller is the only
-    /// command in flight of its connection. Returns `None` if the cluster cannot hold its numbering now.
-    /// Another client may change the databases during the call.
-    pub(super) async fn begin(node: &dyn Node) -> Option<Self> {
-        let numberings = (node.plane().state().epoch > 0).then(|| node.plane().numberings())?;
-        let directory = numberings.directory();
-        let (_excuse, deadline) = (directory.excuse(), Instant::now() + WAIT_MAX);
-        let mut since = 0;
-        loop {
-            let free = directory.wait_for(move |found| !found.is_held && found.since >= since);
-            let free = timeout_at(deadline, free).await.ok()?;
-            if let Some(held) = write(node, &free, free.databases.clone(), true).await.ok()? {
-                let is_settled = numberings.settle_those_up(held.since).await.is_ok();
-                return Some(Self { held, is_settled });
-            }
-            since = free.since + 1;
-        }
-    }
-
-    /// Returns whether no other command has used a key since the begin.
-    pub(super) fn is_unbroken(&self, node: &dyn Node) -> bool {
-        self.is_settled && node.document(DocumentName::DATABASES).since == self.held.since
-    }
-
-    /// Lets the other connections continue.
-    pub(super) async fn end(self, node: &dyn Node) {
-        release(node, &self.held).await;
-    }
-}
-
 /// Holds or releases a numbering, as [`replace`] does. A pause lasts through a hold, and ends with it.
 async fn write(
     node: &dyn Node,
@@ -331,7 +322,15 @@ async fn write(
     is_held: bool,
 ) -> Result<Option<Numbering>, String> {
     let is_paused = former.is_paused && is_held;
-    let mut new = Numbering { databases, is_held, is_paused, vacated: None, ..former.clone() };
+    let mut new = Numbering {
+        databases,
+        is_held,
+        is_paused,
+        vacated: None,
+        author: None,
+        flush: None,
+        ..former.clone()
+    };
     for number in 0..DATABASES_MAX {
         if new.namespace(number) != former.namespace(number) {
             *new.changes.entry(number).or_default() += 1;
@@ -351,26 +350,10 @@ async fn replace(node: &dyn Node, former: &Numbering, new: Numbering) -> Result<
     Ok(Some(if found.replaces == former.since { found } else { new }))
 }
 
-/// Ends a hold or a pause. If that fails, [`release_abandoned`] does it.
+/// Ends a hold or a pause. If that fails, [`abandoned::release_abandoned`] does it.
 async fn release(node: &dyn Node, held: &Numbering) {
     if let Err(error) = write(node, held, held.databases.clone(), false).await {
         tracing::warn!(error, "cannot end a change of the databases; commands on keys wait; retrying");
-    }
-}
-
-/// Ends each hold or pause that lasts for [`HOLD_MAX`], because its author may have died.
-pub(super) async fn release_abandoned(node: &dyn Node) -> ! {
-    let directory = node.plane().directory();
-    loop {
-        let held = directory.wait_for(|numbering| numbering.is_held || numbering.is_paused).await;
-        let ended = directory.wait_for(|numbering| *numbering != *held);
-        if timeout(HOLD_MAX, ended).await.is_err() {
-            // After a restart, this node may hold a numbering by itself.
-            let committed = Numbering::decode(&node.document(DocumentName::DATABASES));
-            if let Some(committed) = committed.filter(|committed| *committed == *held) {
-                release(node, &committed).await;
-            }
-        }
     }
 }
 

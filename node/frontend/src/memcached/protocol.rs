@@ -357,6 +357,10 @@ impl ClientProtocol for Memcached {
         if pipeline.is_empty() { 0 } else { self.waiting_bytes }
     }
 
+    fn user(&self) -> &DirectoryUser {
+        &self.user
+    }
+
     fn show(&self, _input_bytes: usize, pipeline: &Pipeline) {
         if pipeline.is_empty() {
             self.user.leave();

@@ -1,6 +1,5 @@
 //! The state that all memcached connections share.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use tokio::task::AbortHandle;
 use super::last_reads::LastReads;
 use crate::context::FrontEndContext;
 use crate::databases::Selected;
-use crate::databases::flush::flush_database;
 use crate::node::Node;
 
 /// State that all memcached connections share.
@@ -77,9 +75,9 @@ impl ServerState {
 /// Removes the keys of database 0. Waits for the end of a pause, and a change of the databases waits for it.
 ///
 /// # Errors
-/// Only a part of the keys is removed.
+/// No key was removed, unless the failure is [`Failure::Unknown`].
 pub(super) async fn flush(node: &dyn Node) -> Result<u64, Failure> {
     let (mut database, mut user) = Selected::new(node.plane().directory());
     database.enter_unpaused(&mut user, node.plane(), true).await?;
-    flush_database(node, database.namespace().stored, &HashSet::new()).await
+    crate::databases::flush::flush(node, Some(database.namespace().stored)).await
 }

@@ -502,6 +502,10 @@ impl ClientProtocol for Resp {
         self.batch.give_back();
     }
 
+    fn user(&self) -> &DirectoryUser {
+        &self.user
+    }
+
     fn show(&self, input_bytes: usize, pipeline: &Pipeline) {
         // A blocking command follows the numbering of the databases by itself.
         if pipeline.is_empty() || self.client.blocked.is_some() {

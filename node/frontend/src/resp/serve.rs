@@ -17,7 +17,7 @@ use crate::connection::port::Port;
 use crate::connection::protocol::{Accepted, ClientProtocol, Place};
 use crate::connection::{Connection, server, stopped};
 use crate::context::FrontEndContext;
-use crate::databases::release_abandoned;
+use crate::databases::abandoned::release_abandoned;
 use crate::node::Node;
 use crate::security::Held;
 

@@ -177,7 +177,7 @@ async fn list(plane: Arc<Plane>) -> Result<BTreeSet<Bytes>, Failure> {
 
 /// Flushes as a front end does with many keys.
 pub(super) async fn flush(plane: Arc<Plane>) -> Result<(), Failure> {
-    plane.walker().empty_partitions(None).await?;
+    plane.walker().empty_partitions(None, plane.cluster_ms() + 3_000).await?;
     let left = list(Arc::clone(&plane)).await?;
     execute_all(plane, left.into_iter().map(|key| Operation { key, action: Action::Delete }).collect()).await
 }

@@ -42,8 +42,8 @@ pub enum Part {
     Step(Step),
     /// Code.
     Body(Arc<dyn Body>),
-    /// Empties a stored database, or all, for the following parts. After the commit, the caller removes all
-    /// its keys that are not in [`Done::written`].
+    /// Empties a stored database, or all, for the following parts. The caller stops all other clients,
+    /// and after the commit removes all its keys that are not in [`Done::written`].
     Flush(Option<u16>),
     /// A message that leaves with the commit.
     Message(Message),

@@ -57,7 +57,7 @@ pub(super) fn named_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> 
 /// Returns whether an operation needs no value of the keys that it names.
 pub(super) fn needs_no_values(operation: &Operation) -> bool {
     match &operation.action {
-        Action::Delete => true,
+        Action::Delete | Action::DeleteUntil(_) => true,
         Action::TwoPhase(_, TwoPhase::Acquire { keys, blind, .. } | TwoPhase::Hide { keys, blind, .. }) => {
             blind.len() == keys.len() && blind.last().is_some_and(|place| *place >= TwoPhase::DELETED)
         }

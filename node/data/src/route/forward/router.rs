@@ -58,8 +58,10 @@ pub(crate) type Copies = SmallVec<NodeId, 3>;
 
 /// Returns whether an operation is a small write whose result is small too.
 fn can_share_call(Operation { key, action }: &Operation) -> bool {
-    matches!(action, Action::Set { return_old: false, .. } | Action::Delete | Action::Expire(..))
-        && key.len() as u64 + action.bytes() <= WRITE_BYTES_MAX
+    matches!(
+        action,
+        Action::Set { return_old: false, .. } | Action::Delete | Action::DeleteUntil(_) | Action::Expire(..)
+    ) && key.len() as u64 + action.bytes() <= WRITE_BYTES_MAX
 }
 
 /// Result of one attempt to reach the primary.

@@ -2,21 +2,19 @@
 //!
 //! In a transaction or a script they see the effects of the commands before them (see `walk`).
 
-use std::collections::HashSet;
-
 use bytes::Bytes;
 use caskade_base::databases::{Namespace, name_of};
 use caskade_commands::spec::flags;
 use caskade_data::{Listing, Reach};
+use caskade_kv::ScanPage;
 use caskade_kv::collection::Kind;
-use caskade_kv::{Failure, ScanPage};
 
 use super::command::Command;
 use super::context::{Context, Handled, Within, later};
 use super::databases;
 use super::errors::{integer, syntax_error};
 use super::walk::Walk;
-use crate::databases::flush::{flush, flush_database};
+use crate::databases::flush::flush;
 use crate::resp::encoder::Encoder;
 use crate::resp::number::parse_u64;
 use crate::resp::parser::Args;
@@ -40,8 +38,16 @@ fn walk_of(context: &Context<'_>) -> Walk {
     let listing = Listing { namespace: context.client.database.namespace(), type_flags: None };
     let (bytes_max, pool) = (limits.message_bytes_max(), limits.pool.clone());
     let has_locks = context.within.is_some();
-    let reach = context.server.reach();
-    Walk { reach, plane, listing, pattern: None, vacant: None, bytes_max, pool, has_locks }
+    Walk {
+        reach: context.server.reach(),
+        plane,
+        listing,
+        pattern: None,
+        vacant: None,
+        bytes_max,
+        pool,
+        has_locks,
+    }
 }
 
 /// `DBSIZE`
@@ -116,7 +122,7 @@ fn write_names(page: ScanPage, to: &mut Encoder<'_>) {
     page.keys.iter().for_each(|key| to.bulk(name_of(key)));
 }
 
-/// `KEYS pattern`: a whole walk.
+/// `KEYS pattern`
 pub(super) fn keys(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let walk = Walk { pattern: Some(args.bytes(1)), ..walk_of(context) };
     match context.within {
@@ -137,8 +143,7 @@ pub(super) fn randomkey(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`: removes the keys, and replies when all are removed. ASYNC does the
-/// same: in Redis, too, no key is visible after it, only the memory is freed later. In EXEC the keys of the
-/// transaction change at one moment, and all others are removed after it.
+/// same: in Redis, too, no key is visible after it, only the memory is freed later.
 pub(super) fn flush_all(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     remove_keys(context, args, None)
 }
@@ -154,24 +159,12 @@ fn remove_keys(context: &Context<'_>, args: Args<'_>, namespace: Option<Namespac
     if !(args.len() == 1 || is("async") || is("sync")) {
         return Err(syntax_error());
     }
+    let stored = namespace.map(|namespace| namespace.stored);
+    if let Some(Within::Transaction(collected)) = context.within {
+        let flushed = collected.lock().add_flush(stored, context.client.database.numbering());
+        return later(context, async move { flushed.get().cloned().unwrap_or(Ok(())) }, |(), to| to.ok());
+    }
     let node = context.server.node.clone();
-    let kept = match context.within {
-        Some(Within::Transaction(collected)) => collected.lock().add_flush(namespace.map(|it| it.stored)),
-        _ => Default::default(),
-    };
-    let flushed = async move {
-        let kept = kept.get_or_init(HashSet::new);
-        let flushed = match namespace {
-            Some(namespace) => flush_database(node.as_ref(), namespace.stored, kept).await,
-            None => flush(node.as_ref(), kept).await,
-        };
-        flushed.map_err(|failure| {
-            if failure.is_no_replicas() {
-                return Refusal::from(failure);
-            }
-            tracing::warn!(%failure, "FLUSHALL or FLUSHDB removed only a part of the keys");
-            Refusal::from(Failure::Refused(format!("some keys were removed, not all: {failure}")))
-        })
-    };
+    let flushed = async move { flush(node.as_ref(), stored).await.map_err(|it| Refusal::of_write(&it)) };
     later(context, flushed, |_, to| to.ok())
 }

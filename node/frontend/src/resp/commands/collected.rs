@@ -2,11 +2,10 @@
 //!
 //! Invariant: the commands get their results only if the whole transaction is committed.
 
-use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use caskade_base::channels::Message;
+use caskade_base::databases::Numbering;
 use caskade_base::exchange::Ticket;
 use caskade_data::{Body, Done, InFlight, Part, Slice, Work};
 use caskade_kv::{Answer, Failure, Step, check_not_refused};
@@ -15,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::bodies;
+use crate::databases::flush;
 use crate::monitor::ScriptLines;
 use crate::resp::reply::{Later, Refusal, abandoned_task};
 use crate::resp::state::ServerState;
@@ -25,8 +25,8 @@ const REVIEWED_MAX: usize = 1 << 22;
 
 /// The commands that the last run of a body has called, for monitors.
 pub(super) type Called = Arc<Mutex<ScriptLines>>;
-/// The keys that a flush within a transaction must keep, once that is committed.
-pub(super) type Kept = Arc<OnceLock<HashSet<Bytes>>>;
+/// The result of the flushes within a transaction, once that is committed.
+pub(super) type Flushed = Arc<OnceLock<Result<(), Refusal>>>;
 
 /// The parts of a transaction, and the receivers of their results.
 #[derive(Default)]
@@ -36,7 +36,8 @@ pub(in crate::resp) struct Collected {
     replies: Vec<(oneshot::Sender<Later>, Called)>,
     /// The receivers of the messages' counts of subscribers.
     counts: Vec<oneshot::Sender<u64>>,
-    kept: Option<Kept>,
+    /// If it has a flush: the numbering of its stored keys, and the result.
+    flushed: Option<(Arc<Numbering>, Flushed)>,
     /// See [`REVIEWED_MAX`].
     reviewed: usize,
     /// Of the newest body, until its command takes it.
@@ -83,10 +84,10 @@ impl Collected {
     }
 
     /// Adds the flush of a stored database, or of all.
-    pub(super) fn add_flush(&mut self, database: Option<u16>) -> Kept {
+    pub(super) fn add_flush(&mut self, database: Option<u16>, numbering: &Arc<Numbering>) -> Flushed {
         self.count_review();
         self.work.parts.push(Part::Flush(database));
-        Arc::clone(self.kept.get_or_insert_default())
+        Arc::clone(&self.flushed.get_or_insert_with(|| (Arc::clone(numbering), Flushed::default())).1)
     }
 
     /// Executes the transaction, and gives the commands their results. Returns `false` if a watched key has
@@ -99,7 +100,13 @@ impl Collected {
         let only_step = self.only_step();
         let watched = watches.versions.into_iter().collect();
         let work = Work { watched, absences: watches.absences, ..std::mem::take(&mut self.work) };
-        let Some(done) = server.driver.execute(work).await? else { return Ok(false) };
+        let done = match &self.flushed {
+            Some((numbering, flushed)) => {
+                Box::pin(execute_with_flush(server, work, numbering, flushed)).await?
+            }
+            None => server.driver.execute(work).await?,
+        };
+        let Some(done) = done else { return Ok(false) };
         self.hand_out(done, only_step).map(|()| true)
     }
 
@@ -128,13 +135,10 @@ impl Collected {
     }
 
     fn hand_out(self, done: Done, only_step: Option<Step>) -> Result<(), Refusal> {
-        let Done { outcomes, bodies, receivers, written, .. } = done;
+        let Done { outcomes, bodies, receivers, .. } = done;
         // The only step has its refusal as its outcome. The commands without keys must not run after it.
         if let (Some(step), [result]) = (only_step, &outcomes[..]) {
             check_not_refused(&step, result)?;
-        }
-        if let Some(kept) = self.kept {
-            kept.get_or_init(|| written.into_iter().collect());
         }
         // The receivers are gone if the client has disconnected.
         for (sender, outcome) in self.answers.into_iter().zip(outcomes) {
@@ -150,4 +154,31 @@ impl Collected {
         }
         Ok(())
     }
+}
+
+/// Executes a transaction and its flushes in one standstill, so that other clients see them as one step.
+async fn execute_with_flush(
+    server: &ServerState,
+    work: Work,
+    numbering: &Numbering,
+    flushed: &Flushed,
+) -> Result<Option<Done>, Refusal> {
+    let flushes =
+        work.parts.iter().filter_map(|it| if let Part::Flush(stored) = it { Some(*stored) } else { None });
+    let stored = flushes.collect();
+    let standstill = flush::prepare(server.node.as_ref()).await?;
+    let executed = match standstill.numbering().databases == numbering.databases {
+        true => standstill.during(server.driver.execute(work)).await,
+        false => {
+            Err(Failure::Refused("the databases have just changed; nothing was done; retry".into()).into())
+        }
+    };
+    match &executed {
+        Ok(Some(done)) => {
+            let result = flush::conclude(standstill, stored, &done.written).await;
+            flushed.get_or_init(|| result.map(drop).map_err(|failure| Refusal::of_write(&failure)));
+        }
+        _ => standstill.end().await,
+    }
+    Ok(executed?)
 }

@@ -22,6 +22,7 @@ use super::context::{Context, Handled, Reply, later};
 use super::errors::{integer, syntax_error};
 use crate::databases::capacity::set_limit;
 use crate::databases::continuity::Mark;
+use crate::databases::flush::check_unflushed;
 use crate::databases::moves::{self, Bar};
 use crate::databases::{Change, ChangeError, Selected, change};
 use crate::resp::client::Client;
@@ -64,7 +65,7 @@ impl From<ChangeError> for Refusal {
 /// Returns the arguments with stored keys in place of the client's; `None` if they stay as they are.
 ///
 /// # Errors
-/// The connection's SELECT was refused, a move bars it, or a key does not fit into its database.
+/// The connection's SELECT was refused, a move or a flush bars it, or a key does not fit into its database.
 pub(super) fn with_stored_keys(
     selected: &Selected,
     command: &Command,
@@ -73,6 +74,7 @@ pub(super) fn with_stored_keys(
     let has_keys = command.keys.of(args).next().is_some();
     if !selected.is_usable() && (has_keys || command.has(flags::ALL_KEYS)) {
         check(selected, selected.numbering())?;
+        check_unflushed(selected.numbering(), selected.number())?;
     }
     if !has_keys || command.runs_script() {
         return Ok(None);
@@ -217,6 +219,7 @@ fn number(server: &ServerState, text: &[u8]) -> Result<u16, Refusal> {
 fn in_database(context: &Context<'_>, number: u16, key: &[u8]) -> Result<Bytes, Refusal> {
     let numbering = context.client.database.numbering();
     moves::check_access(&numbering.databases, number, None).map_err(|bar| context.abort(bar))?;
+    check_unflushed(numbering, number).map_err(|failure| context.abort(failure))?;
     numbering.namespace(number).stored_key(name_of(key)).map_err(|error| context.abort(error))
 }
 
