@@ -99,6 +99,9 @@ pub enum Profile {
     Sequences,
     /// Clients that cache keys and hear of their changes through another node, under mixed faults.
     Tracking,
+    /// Flushes, KEYS, DBSIZE and each command with several keys beside other clients, with and without mixed
+    /// faults.
+    AtOnce,
 }
 
 impl Profile {

@@ -6,6 +6,7 @@
 //! [`counts`] have seeds of their own.
 
 pub(crate) mod abandoned_pops;
+pub(crate) mod at_once;
 pub(crate) mod bursts;
 pub(crate) mod caches;
 pub(crate) mod cold_walks;

@@ -34,6 +34,7 @@ const SENTINELS: u64 = 20;
 const TRACKING: u64 = 16;
 const DELIVERIES: u64 = 40;
 const MOVES: u64 = 12;
+const AT_ONCE: u64 = 32;
 const STANDBY: u64 = 10;
 const SOAK: u64 = 3;
 const ABSENCES: u64 = 24;
@@ -249,6 +250,11 @@ fn jedis_leaves_a_master_that_was_named_between_two_announcements() {
 #[test]
 fn failure_of_another_node_fails_no_write_and_returns_no_delivered_job() {
     must_be_clean("deliveries", DELIVERIES);
+}
+
+#[test]
+fn command_on_several_keys_or_on_all_acts_at_one_moment() {
+    must_be_clean("at-once", AT_ONCE);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use super::{FORM_MAX, Failed, HEAL_MAX, Report, apply_faults, has_slots, wait_eq
 use crate::faults::{Attack, Fault, Profile};
 use crate::invariants;
 use crate::pace::{self, Pace};
+use crate::resp::at_once::AtOnce;
 use crate::resp::pipelines::Pipelines;
 use crate::resp::steps::Stepped;
 use crate::resp::tracking::Caches;
@@ -31,7 +32,8 @@ const UPGRADE_EVERY: u64 = 12;
 /// Returns whether a profile is one of this module.
 pub(super) fn has_scene(profile: Profile) -> bool {
     use Profile::{
-        Bursts, Counts, Deliveries, Full, Moves, Order, Sentinels, Sharing, Steps, Strangers, Tracking, Votes,
+        AtOnce, Bursts, Counts, Deliveries, Full, Moves, Order, Sentinels, Sharing, Steps, Strangers,
+        Tracking, Votes,
     };
     matches!(
         profile,
@@ -47,6 +49,7 @@ pub(super) fn has_scene(profile: Profile) -> bool {
             | Deliveries
             | Tracking
             | Moves
+            | AtOnce
     )
 }
 
@@ -59,6 +62,7 @@ fn nodes_of(seed: u64, profile: Profile) -> usize {
         | Profile::Bursts
         | Profile::Deliveries
         | Profile::Tracking
+        | Profile::AtOnce
         | Profile::Moves => 3,
         Profile::Sentinels => 3 + (seed % 2) as usize,
         _ if seed % 3 == 1 => 1,
@@ -122,6 +126,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
             Profile::Full => (full::check(&world, seed, &mut rng).await?, 1),
             Profile::Votes => ambush(&world, seed, &mut rng).await?,
             Profile::Steps => steps(&world, &mut rng).await?,
+            Profile::AtOnce => at_once(&world, seed, &mut rng).await?,
             Profile::Tracking => tracking(&world, &mut rng).await?,
             _ => order(&world, &mut rng, upgrades).await?,
         };
@@ -194,6 +199,17 @@ async fn tracking(world: &Arc<Mutex<World>>, rng: &mut StdRng) -> Result<(u64, u
         cached = judged => Ok((cached?, schedule.len() as u64)),
         never = caches.run() => match never {},
     }
+}
+
+async fn at_once(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng) -> Result<(u64, u64), String> {
+    let scene = AtOnce::new(world, seed, rng);
+    if !scene.is_attacked() {
+        return then_heal(world, scene.play()).await;
+    }
+    let mut schedule = draw(rng, Attack { profile: Profile::Mixed, scene: None }, 3, LENGTH_MS);
+    schedule.retain(|(due, _)| *due < 2 * LENGTH_MS);
+    let both = async { Ok(try_join(attack(world, &schedule, || scene.stop()), scene.play()).await?.1) };
+    Ok((then_heal(world, both).await?.0, schedule.len() as u64))
 }
 
 async fn order(world: &Arc<Mutex<World>>, rng: &mut StdRng, upgrades: bool) -> Result<(u64, u64), String> {
