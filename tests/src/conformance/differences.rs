@@ -365,9 +365,8 @@ pub const DIFFERENCES: &[Difference] = &[
         },
     },
     Difference {
-        commands: &["DBSIZE", "FLUSHALL", "FLUSHDB", "KEYS", "RANDOMKEY", "SCAN"],
-        what: "in a transaction or script they lock no keys; a flush removes the keys that its \
-               transaction does not use after the commit",
+        commands: &["DBSIZE", "KEYS", "RANDOMKEY", "SCAN"],
+        what: "in a transaction or script they lock no keys",
         why: "the keys are in all partitions, which execute no common transaction",
         fits: |_| false,
     },

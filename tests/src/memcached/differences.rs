@@ -193,10 +193,9 @@ pub const DIFFERENCES: &[Difference] = &[
     Difference {
         about: "`flush_all`",
         send: &[],
-        caskade: "works as FLUSHDB: other clients see the removal of up to 4,096 keys as one step, \
-                  but [may see a part](what-happens-when.md#a-flush-runs-while-clients-write) of a larger \
-                  one. With a delay the \
-                  node that was asked executes it, if it still runs then",
+        caskade: "works as FLUSHDB: other clients \
+                  [wait](what-happens-when.md#a-flush-runs-while-clients-write) until all keys are removed. \
+                  With a delay the node that was asked executes it, if it still runs then",
         memcached: "hides all keys at one moment",
         why: "Keys are in many partitions on many nodes.",
     },
