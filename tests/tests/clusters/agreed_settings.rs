@@ -48,7 +48,8 @@ fn node_that_names_no_value_takes_those_of_the_founder() {
                 let info: String = node.client().await?.ask(cmd("INFO").arg("replication")).await?;
                 masters += usize::from(info.contains("role:master"));
             }
-            Ok(ensure!(masters == 1, "{masters} masters"))
+            ensure!(masters == 1, "{masters} masters");
+            Ok(())
         })
         .await
     });
@@ -70,9 +71,13 @@ fn value_of_the_cluster_changes_only_when_all_members_name_another() {
         };
         let before = changes().await?;
         restart_with(cluster, 2, Some("standalone")).await?;
-        eventually("the cluster has the new value", SOON, async || Ok(ensure!(changes().await? > before)))
-            .await?;
+        eventually("the cluster has the new value", SOON, async || {
+            ensure!(changes().await? > before);
+            Ok(())
+        })
+        .await?;
         let new = cluster.add_node().await?;
-        Ok(ensure!(mode(cluster, new).await? == "standalone"))
+        ensure!(mode(cluster, new).await? == "standalone");
+        Ok(())
     });
 }

@@ -72,7 +72,8 @@ fn md_empties_a_value_and_hands_the_right_to_recache_back_as_dalli_asks() {
         let cas = String::from_iter(ask(line, "mg a c\r\n")?.chars().filter(char::is_ascii_digit));
         ensure!(ask(line, &format!("md a C{cas} E1 I\r\n"))?.starts_with("CLIENT_ERROR a cas value"));
         let found = ask(line, &format!("md a C{cas} E{cas} I\r\nmg a\r\n"))?;
-        Ok(ensure!(found == "HD\r\nHD X W\r\n", "{found:?}"))
+        ensure!(found == "HD\r\nHD X W\r\n", "{found:?}");
+        Ok(())
     });
 }
 

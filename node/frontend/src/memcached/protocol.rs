@@ -411,10 +411,7 @@ impl Memcached {
             return Ok(());
         }
         // Boxed, or every connection would hold the memory of a walk.
-        let flushed = Box::pin(flush(self.server.node.as_ref())).await;
-        flushed
-            .map(drop)
-            .inspect_err(|failure| tracing::warn!(%failure, "flush_all removed only a part of the keys"))
+        Box::pin(flush(self.server.node.as_ref())).await.map(drop)
     }
 
     /// Returns the memory that the next request will need.

@@ -56,7 +56,7 @@ impl ServerState {
                 Err(failure) => {
                     tracing::warn!(
                         %failure,
-                        "a delayed flush_all removed only a part of the keys; send it again"
+                        "a delayed flush_all has left keys; send it again"
                     );
                 }
             }

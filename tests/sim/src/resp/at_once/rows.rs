@@ -52,7 +52,7 @@ const FAMILIES: [Family; 12] = [
          SORT @a GET @w* STORE @c | SORT_RO @a GET @w*",
     ),
     (["RPUSH @b 1 2", "RPUSH @a 3 4; RPUSH @b 5 6"], "LMPOP 2 @a @b LEFT"),
-    // Over several partitions, a blocking pop keeps no strict priority among keys that have elements.
+    // Over several partitions, a blocking pop does not notice that the key of its choice was replaced.
     (["RPUSH @b 1 2", "RPUSH @a 3 4"], "BLPOP @a @b 5 | BRPOP @a @b 5 | BLMPOP 5 2 @a @b LEFT"),
     (["ZADD @b 1 x 2 y", "ZADD @a 3 u 4 v"], "BZPOPMIN @a @b 5 | BZPOPMAX @a @b 5 | BZMPOP 5 2 @a @b MIN"),
     (["ZADD @b 1 x 2 y", "ZADD @a 3 u 4 v; ZADD @b 5 w 6 z"], "ZMPOP 2 @a @b MIN"),

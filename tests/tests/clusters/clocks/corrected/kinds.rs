@@ -56,7 +56,10 @@ fn undo_keeps_the_kind_of_each_expiry() -> Result<()> {
         let client = &mut cluster.node(0)?.client().await?;
         let mut time_s = async || anyhow::Ok(client.ask::<(i64, u64)>(&cmd("TIME")).await?.0);
         let at_s = time_s().await? + 1;
-        let has_passed = async || Ok(ensure!(time_s().await? > at_s));
+        let has_passed = async || {
+            ensure!(time_s().await? > at_s);
+            Ok(())
+        };
         eventually("the time of the undo has passed", Duration::from_secs(30), has_passed).await?;
         client.ask::<()>(&cmd("FLUSHALL")).await?;
         let at = jiff::Timestamp::from_second(at_s)?.to_string();
@@ -94,7 +97,10 @@ fn move_begins_again_if_the_time_is_set_between_its_reading_and_its_writing() ->
         let mut moving = Command::new(binary("caskctl")?);
         moving.args(["--addr", &cluster.node(0)?.addr(), "database", "together", "0", "--move"]);
         let mut moving = Program::start(moving, &folder.path().join("move"))?;
-        let has_read = async || Ok(ensure!(moving.output().contains("copying"), "{}", moving.output()));
+        let has_read = async || {
+            ensure!(moving.output().contains("copying"), "{}", moving.output());
+            Ok(())
+        };
         eventually("the mover has read the keys", Duration::from_secs(30), has_read).await?;
         clock.correct(cluster, 0).await?;
         client.ask::<()>(&command("CLIENT UNPAUSE")).await?;
