@@ -54,6 +54,11 @@ fn or_taken_over(error: anyhow::Error) -> anyhow::Error {
     if is_rejected { TakenOver.into() } else { error }
 }
 
+fn lags(client: &Client) -> ClientError {
+    let answer = "TRYAGAIN this node does not know the last step of the move yet".to_owned();
+    ClientError::Refused { addr: client.addr().clone(), answer, hint: "" }
+}
+
 /// The reason to give a copy up, and to begin again in another database.
 #[derive(Debug, thiserror::Error)]
 enum Doubt {
@@ -314,8 +319,7 @@ impl Mover {
         let mut client = Client::connect(&self.addr).await?;
         let databases = client.databases().await?;
         if databases.epoch < self.databases.epoch {
-            let answer = "TRYAGAIN this node does not know the move yet".to_owned();
-            bail!(ClientError::Refused { addr: client.addr().clone(), answer, hint: "" });
+            bail!(lags(&client));
         }
         ensure!(databases.moving().is_none_or(|moving| moving.pass == self.moving.pass), TakenOver);
         Ok((client, databases))
@@ -329,11 +333,18 @@ impl Mover {
             if databases.moving().is_none() {
                 return Ok(databases);
             }
-            self.spare.empty().await?;
-            client.ask::<()>(&command("END", self.moving.pass)).await?;
+            let ended = async {
+                self.spare.empty().await?;
+                Ok(client.ask::<()>(&command("END", self.moving.pass)).await?)
+            };
+            match ended.await.map_err(or_taken_over) {
+                // That attempt may have ended the move, too. The next one sees who has.
+                Err(error) if error.is::<TakenOver>() => bail!(lags(&client)),
+                ended => ended?,
+            }
             Ok(client.databases().await?)
         };
-        patiently("cannot free the spare database", end).await.map_err(or_taken_over)
+        patiently("cannot free the spare database", end).await
     }
 }
 
