@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::reply::{Reply, Words, eval, lines};
 use super::stage::{Stage, demand};
-use super::wire::{Wire, any};
+use super::wire::{Wire, any, dawdle};
 use crate::faults::Fault;
 use crate::pace::{self, Pace};
 use crate::world::World;
@@ -138,7 +138,12 @@ async fn channel(stage: &Stage, rng: &mut StdRng) -> Result<(), String> {
         let mut wire = stage.site.connect_steadily(stage.nodes[0])?;
         wire.ask("HELLO 3").await;
         let mut messages = 0;
-        for _ in 0..40 {
+        // With a weak sync, a subscription can be shorter than the time between two messages.
+        for round in 0..400 {
+            if round >= 40 && messages > 0 {
+                break;
+            }
+            dawdle(rng, 3).await;
             let kind = any(rng, &["", "P", "S"]);
             let other = any(rng, &["SUBSCRIBE other", "UNSUBSCRIBE other"]);
             wire.ask(other).await;
