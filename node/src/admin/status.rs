@@ -93,10 +93,10 @@ impl Admin {
 
     fn pause_warning(&self) -> Option<String> {
         let now_ms = self.plane.cluster_ms();
-        let left_s = (self.plane.directory().pause_at(now_ms)?.until_ms - now_ms).div_ceil(1000);
-        Some(format!(
-            "CLIENT PAUSE holds the writes of clients for another {left_s} s; CLIENT UNPAUSE ends it"
-        ))
+        let pause = self.plane.directory().pause_at(now_ms)?;
+        let (held, left_s) =
+            (if pause.all { "all commands" } else { "the writes" }, (pause.until_ms - now_ms).div_ceil(1000));
+        Some(format!("CLIENT PAUSE holds {held} of clients for another {left_s} s; CLIENT UNPAUSE ends it"))
     }
 
     fn shared_flags(&self) -> Vec<String> {

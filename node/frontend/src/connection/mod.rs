@@ -439,6 +439,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         // Check the socket early, so that a half-close right after a long pipeline is not mistaken for that.
         if before != Halt::OutOfInput && self.pipeline.age() >= HALF_CLOSE_WITHIN / 50 {
             self.note_side(self.side());
+            // As in Redis: a client that has given up during a pause may have sent its command again.
+            self.pipeline.closing |= before == Halt::Paused && self.departure.is_some();
         }
         self.encode_settled();
         if self.protocol.holds_messages() {

@@ -53,6 +53,30 @@ fn pause_holds_the_writes_of_all_nodes_until_any_node_ends_it() {
 }
 
 #[test]
+fn operator_finds_and_ends_a_pause_of_all_commands_and_no_abandoned_write_runs() {
+    with_cluster(Builder::new(1).sync("never"), LIMIT, async |cluster| {
+        let addr = cluster.node(0)?.addr();
+        let (mut operator, mut writer) = (Wire::connect(&addr)?, Wire::connect(&addr)?);
+        talk(&mut operator, &[("CLIENT PAUSE 1000000 WRITE", "OK")])?;
+        writer.send(b"INCR count\r\n")?;
+        until_reply(&mut operator, "INFO clients", "blocked_clients:1").await?;
+        drop(writer);
+        talk(&mut operator, &[("CLIENT PAUSE 1000000 ALL", "OK")])?;
+
+        let ctl = async |args: &[&str]| {
+            let mut command = std::process::Command::new(caskade_tests::binary("caskctl")?);
+            command.args(["--addr", &addr]).args(args);
+            anyhow::Ok(caskade_tests::run_for(command, LIMIT).await?.stdout)
+        };
+        let status = ctl(&["status"]).await?;
+        ensure!(status.contains("CLIENT PAUSE holds all commands"), "{status}");
+        ensure!(ctl(&["call", "CLIENT", "UNPAUSE"]).await?.contains("OK"));
+        until_reply(&mut operator, "INFO clients", "connected_clients:1\r").await?;
+        talk(&mut operator, &[("GET count", "null")])
+    });
+}
+
+#[test]
 fn pause_holds_a_node_that_restarts_and_its_memcached_port() {
     with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
         talk(&mut Wire::connect(&cluster.node(0)?.addr())?, &[("CLIENT PAUSE 1000000 WRITE", "OK")])?;

@@ -16,6 +16,10 @@ use crate::resp::state::ServerState;
 
 /// Commands that a Redis may pass on to its replicas, although they have not the flag of writes.
 const REPLICATED: [&str; 3] = ["pfcount", "publish", "spublish"];
+/// Commands by which an operator logs in, finds a pause and ends it. Redis holds them, too, but there a
+/// restart ends the pause.
+const OF_OPERATORS: [&str; 6] =
+    ["auth", "hello", "quit", "client|setinfo", "client|setname", "client|unpause"];
 
 /// Returns whether a command has to wait. As in Redis, an unknown or incomplete one gets its error at once.
 #[cold]
@@ -32,7 +36,9 @@ pub(in crate::resp) fn holds(
         }
         None => may_write(server, command, args),
     };
-    pause.holds(writes, server.plane.cluster_ms())
+    let is_of_operator = OF_OPERATORS.contains(&TABLE.name_of(command, args))
+        || command.group == "caskade" && command.has(flags::ADMIN);
+    (writes || !is_of_operator) && pause.holds(writes, server.plane.cluster_ms())
 }
 
 fn may_write(server: &ServerState, command: &Command, args: Args<'_>) -> bool {
