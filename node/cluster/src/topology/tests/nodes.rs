@@ -46,7 +46,11 @@ impl RaftTransport for End {
 
     fn has_lease(&self, node: NodeId) -> BoxFuture<'static, bool> {
         let target = self.wires.0.lock().get(&node).cloned();
-        async move { target.unwrap().confirm_leadership().await.is_ok() }.boxed()
+        async move {
+            let Some(target) = target else { return false };
+            target.confirm_leadership().await.is_ok()
+        }
+        .boxed()
     }
 }
 
