@@ -36,6 +36,8 @@ const STEP_MAX: usize = 64;
 
 /// Limit of the keys in a page, whatever the caller requests.
 const PAGE_KEYS_MAX: usize = 10_000;
+/// Bytes that a page of a partition has for each key that was asked for. It ends early if its keys are longer.
+pub const PAGE_BYTES_PER_KEY: usize = 256;
 
 /// Entries that the plan of a walk takes from a partition under one lock.
 const FOLLOWING_PER_STEP: usize = 1024;
@@ -128,12 +130,20 @@ pub(crate) fn keys_page(
     let upcoming = Upcoming { list: &list, is_certain: false, needs_flags: needed == Needed::Flags };
     let ahead = ReadAhead::new(core, places.clone(), caching);
     let mut ahead = if needed == Needed::Values { ahead } else { ahead.of_names(upcoming) };
+    let mut bytes = 0;
+    let mut last_begin = from;
     for place in places {
+        let begin = place.1 - place.1 % (POSITION_STEP << FREE_BITS);
+        if bytes > limit.saturating_mul(PAGE_BYTES_PER_KEY) && begin > last_begin {
+            return Ok(KeysPage { keys, next: Some(begin) });
+        }
+        last_begin = begin;
         let records = ahead.read(place, u64::MAX, |_| true)?.into_iter().map(Stored::into_record);
         let live = records.filter(|record| record.value.is_some() && is_listed(record));
         for record in live.filter(&mut keep) {
             // Copied, so that a listed key does not keep its value in memory.
             let key = Bytes::copy_from_slice(&record.key);
+            bytes += key.len();
             keys.push(KeyInfo { key, expiry_ms: record.expiry_ms, version: record.version });
         }
     }

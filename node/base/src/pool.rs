@@ -3,12 +3,16 @@
 //! Work takes a [`Grant`] before it allocates, and the grant stays with its buffer. Work that gets none ends
 //! without an effect, and waits while it holds no lock. [Decision 52] explains the shares.
 //!
-//! Invariant: each share that work may wait for has room that the shares which wait for it cannot take. So
-//! neither one node nor several wait in a circle.
+//! Invariants: each share that work may wait for has room that the shares which wait for it cannot take. So
+//! neither one node nor several wait in a circle. Only [`Share::Clients`] and [`Share::Messages`] last as
+//! long as a client likes, and ordinary work has room beside them.
 //!
 //! [Decision 52]: ../../../docs/decisions/0052-one-memory-pool.md
 
+mod answers;
 pub mod audit;
+pub mod bugs;
+mod holders;
 mod meter;
 mod queue;
 #[cfg(test)]
@@ -20,18 +24,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bytes::Bytes;
 
+pub use self::holders::Holder;
 pub use self::meter::{Meter, Part};
 pub use self::queue::Arrival;
-use caskade_kv::{Failure, Outcome};
+use caskade_kv::Failure;
 
+use self::answers::Encodings;
+use self::holders::Holders;
 use self::queue::Queue;
 
 /// Bytes of a value or a reply that need no grant. The weight of their command covers them.
 const UNCOUNTED_BYTES: u64 = 4 << 10;
-/// Upper bound of a grant that passes the queues.
-const SMALL_BYTES: u64 = 64 << 10;
-/// Size of a pool without a limit.
-const UNLIMITED_BYTES: u64 = 1 << 56;
+/// Upper bound of a small grant, for which it does not matter how much other clients hold.
+pub const SMALL_BYTES: u64 = 64 << 10;
+/// Number of the ordinary grants that fill the part of the clients. These pass the queues.
+const ORDINARY_PER_PART: u64 = 64;
+/// Size of a pool until it is given one, and so that of a node without a memory limit.
+const DEFAULT_BYTES: u64 = 4 << 30;
 
 /// Memory of a command in flight, beside its arguments.
 pub const COMMAND_BYTES: u64 = 1024;
@@ -42,19 +51,13 @@ pub const WRITTEN_COPIES: u64 = 3;
 /// Copies of a value that is read: itself, and the reply or message that carries it.
 pub const READ_COPIES: u64 = 2;
 
-// The bounds in percent of the pool. First those of all grants together, up to which a share grows.
+/// The sum of all grants up to which large ones grow, in percent of the pool.
 const LARGE_PERCENT: u64 = 85;
-const SMALL_PERCENT: u64 = 90;
-const PEERS_PERCENT: u64 = 93;
-/// The requests of clients: while all may grow, while one has the turn, and while small ones may grow.
-const REQUESTS_PERCENT: u64 = 25;
-const TURN_PERCENT: u64 = 60;
-const SMALL_REQUESTS_PERCENT: u64 = 65;
-/// The work of others beside which work may grow. The rest is for a reply that later ones wait for.
-const WORK_PERCENT: u64 = 30;
-const MESSAGES_PERCENT: u64 = 25;
-/// The distance of the largest grant from its bound, so that small ones do not keep it waiting.
-const MARGIN_PERCENT: u64 = 5;
+/// The room by which ordinary work exceeds that sum, then the work for peers, and then replication. The
+/// largest grant stays as far below its bound, so that small ones do not keep it waiting.
+const STEP_PERCENT: u64 = 5;
+/// The part of a share beyond which only one of its large grants grows at a time.
+const PART_PERCENT: u64 = 25;
 
 /// Returns the memory of commands in flight that have so many arguments and bytes together.
 #[inline]
@@ -65,16 +68,15 @@ pub fn weight_of(commands: usize, arguments: usize, bytes: usize) -> u64 {
 /// The purpose of a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// The buffers of a client's connection, and its commands in flight.
+    /// What moves at the pace of a client: requests that arrive, open transactions, blocked commands, and
+    /// replies. An answer that is not encoded yet has the room for that, too.
+    Clients,
+    /// The commands that are complete and may run, with all their copies.
     Requests,
-    /// The answers that wait for their connections. Half of it is for their encoding, which comes last.
-    Answers,
     /// The values, pages and replies of the commands that have entered through this node.
     Work,
-    /// The work for other nodes, their answers, and the messages to them.
+    /// The calls of other nodes, the work for them, their answers, and the messages to them.
     Peers,
-    /// The calls that this node has received and not yet answered.
-    Calls,
     /// The writes that this node receives as a follower. They wait only for its disk.
     Replication,
     /// The messages that subscribers have yet to take.
@@ -101,7 +103,7 @@ impl Shortage {
 }
 
 /// How far work may exceed its share.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Urgency {
     None,
     /// The work of others may be waiting for this work.
@@ -113,7 +115,7 @@ enum Urgency {
 /// The use of a pool at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolFigures {
-    /// Its size; 0: it has no limit.
+    /// Its size.
     pub size_bytes: u64,
     /// All grants together.
     pub granted_bytes: u64,
@@ -125,28 +127,33 @@ pub struct PoolFigures {
     pub given_up: u64,
 }
 
-/// The pool of one node. It has no limit until it is given a size.
+/// The pool of one node.
 #[derive(Debug)]
 pub struct Pool {
     size: AtomicU64,
+    /// The operator's bound of [`Pool::part_of_clients`].
+    part_max: AtomicU64,
     uncounted: AtomicU64,
     small: AtomicU64,
     granted: AtomicU64,
     peak: AtomicU64,
-    by_share: [AtomicU64; 7],
-    /// Whether a request may exceed [`REQUESTS_PERCENT`]. Only one does, so that it can always be completed.
+    by_share: [AtomicU64; 6],
+    /// Whether a request may grow although the clients hold much. One does, so that it can be completed.
     is_turn_taken: AtomicBool,
     /// Counts the large grants that have shrunk or ended.
     releases: AtomicU64,
     given_up: AtomicU64,
-    requests: Queue,
-    work: Queue,
+    /// Those of the first shares.
+    queues: [Queue; 3],
+    holders: Holders,
+    encodings: Encodings,
 }
 
 impl Default for Pool {
     fn default() -> Self {
         Self {
-            size: UNLIMITED_BYTES.into(),
+            size: DEFAULT_BYTES.into(),
+            part_max: u64::MAX.into(),
             uncounted: UNCOUNTED_BYTES.into(),
             small: SMALL_BYTES.into(),
             granted: AtomicU64::default(),
@@ -155,8 +162,9 @@ impl Default for Pool {
             is_turn_taken: AtomicBool::default(),
             releases: AtomicU64::default(),
             given_up: AtomicU64::default(),
-            requests: Queue::default(),
-            work: Queue::default(),
+            queues: Default::default(),
+            holders: Holders::default(),
+            encodings: Encodings::default(),
         }
     }
 }
@@ -164,7 +172,12 @@ impl Default for Pool {
 impl Pool {
     /// Sets its size. Grants beyond it stay.
     pub fn resize(&self, bytes: u64) {
-        self.size.store(bytes.min(UNLIMITED_BYTES), Relaxed);
+        self.size.store(bytes, Relaxed);
+    }
+
+    /// Bounds the part of the clients, however large the pool is.
+    pub fn limit_clients(&self, bytes: u64) {
+        self.part_max.store(bytes, Relaxed);
     }
 
     /// Lets the small values of a simulation count as large ones.
@@ -173,7 +186,7 @@ impl Pool {
         self.small.store(0, Relaxed);
     }
 
-    /// Returns its size, which is huge if it has no limit.
+    /// Returns its size.
     #[inline]
     pub fn size(&self) -> u64 {
         self.size.load(Relaxed)
@@ -187,12 +200,12 @@ impl Pool {
 
     /// Returns its present use.
     pub fn figures(&self) -> PoolFigures {
-        let [requests, work] = [&self.requests, &self.work].map(Queue::figures);
+        let queues = self.queues.each_ref().map(Queue::figures);
         PoolFigures {
-            size_bytes: self.size() % UNLIMITED_BYTES,
+            size_bytes: self.size(),
             granted_bytes: self.granted.load(Relaxed),
-            waiting: requests.0 + work.0,
-            waiting_bytes: requests.1 + work.1,
+            waiting: queues.iter().map(|(count, _)| count).sum(),
+            waiting_bytes: queues.iter().map(|(_, bytes)| bytes).sum(),
             given_up: self.given_up.load(Relaxed),
         }
     }
@@ -202,28 +215,59 @@ impl Pool {
         self.peak.swap(0, Relaxed).max(self.granted.load(Relaxed))
     }
 
-    /// Returns whether others need the memory that a stalled client holds.
+    /// Returns whether any work waits for memory.
+    pub fn has_waiters(&self) -> bool {
+        self.queues.iter().any(Queue::has_any)
+    }
+
+    /// Returns whether any does, or would have to.
     pub fn is_crowded(&self) -> bool {
-        self.requests.has_any()
-            || self.work.has_any()
-            || self.granted.load(Relaxed) > self.part(LARGE_PERCENT)
+        self.has_waiters() || self.granted.load(Relaxed) > self.part(LARGE_PERCENT)
+    }
+
+    /// Returns the size of the part for what clients hold at their own pace.
+    #[inline]
+    pub fn part_of_clients(&self) -> u64 {
+        self.part(PART_PERCENT).min(self.part_max.load(Relaxed))
+    }
+
+    /// Returns the sum of the grants of a share.
+    #[inline]
+    pub fn granted_to(&self, share: Share) -> u64 {
+        self.of(share).load(Relaxed)
+    }
+
+    /// Returns whether the clients hold so little that no work can be waiting for it.
+    #[inline]
+    pub fn do_clients_hold_little(&self) -> bool {
+        self.granted_to(Share::Clients) < self.margin_of_clients()
+    }
+
+    /// Returns whether the part of the clients has room, and the pool has room for large work.
+    pub fn may_clients_grow(&self) -> bool {
+        self.granted_to(Share::Clients) <= self.part_of_clients()
+            && self.granted.load(Relaxed) <= self.part(LARGE_PERCENT)
     }
 
     /// Returns whether so little is granted that work may take more than it is known to need.
     pub fn is_calm(&self) -> bool {
-        self.granted.load(Relaxed) < self.part(10)
+        self.granted.load(Relaxed) < self.part(2 * STEP_PERCENT)
     }
 
     /// Returns whether the subscribers have more messages waiting than they may.
     pub fn has_too_many_messages(&self) -> bool {
         let waiting = self.of(Share::Messages).load(Relaxed);
-        waiting > self.part(MESSAGES_PERCENT)
-            || waiting > self.part(MARGIN_PERCENT) && self.granted.load(Relaxed) > self.part(PEERS_PERCENT)
+        waiting > self.part(PART_PERCENT)
+            || waiting > self.part(STEP_PERCENT) && self.granted.load(Relaxed) > self.bound(2)
     }
 
     /// Returns the size of the largest grant for which it is worth waiting.
     pub fn largest(&self, share: Share) -> u64 {
-        self.part(if share == Share::Requests { TURN_PERCENT } else { LARGE_PERCENT } - MARGIN_PERCENT)
+        match share {
+            Share::Clients => self.part_of_clients(),
+            Share::Requests => self.part(LARGE_PERCENT - PART_PERCENT - STEP_PERCENT),
+            _ => self.part(LARGE_PERCENT - STEP_PERCENT),
+        }
     }
 
     /// Returns an empty grant.
@@ -245,19 +289,21 @@ impl Pool {
         if bytes > self.uncounted() { self.count(share, bytes).attach(buffer) } else { buffer }
     }
 
-    /// Counts an outcome, and the reply that it becomes, for as long as it lives.
-    pub fn keep(self: &Arc<Self>, outcome: &mut Outcome) {
-        let bytes = outcome.bytes() as u64;
-        if bytes > self.uncounted()
-            && let Some(text) = outcome.last_text()
-        {
-            *text = self.count(Share::Answers, READ_COPIES * bytes).attach(std::mem::take(text));
-        }
-    }
-
     #[inline]
     fn part(&self, percent: u64) -> u64 {
         self.size() / 100 * percent
+    }
+
+    /// Returns the sum of all grants up to which work may grow that is so many steps ahead of large work.
+    #[inline]
+    fn bound(&self, steps: u64) -> u64 {
+        self.part(LARGE_PERCENT + steps * STEP_PERCENT)
+    }
+
+    /// Returns the bytes that clients can hold beside the largest grant.
+    #[inline]
+    fn margin_of_clients(&self) -> u64 {
+        self.part_of_clients() / (PART_PERCENT / STEP_PERCENT)
     }
 
     #[inline]
@@ -266,11 +312,7 @@ impl Pool {
     }
 
     fn queue(&self, share: Share) -> Option<&Queue> {
-        match share {
-            Share::Requests => Some(&self.requests),
-            Share::Work => Some(&self.work),
-            Share::Answers | Share::Peers | Share::Calls | Share::Replication | Share::Messages => None,
-        }
+        self.queues.get(share as usize)
     }
 }
 
@@ -331,6 +373,17 @@ impl Grant {
         !is_behind && self.grow(bytes, Urgency::None)
     }
 
+    /// Does the same for a message that a link receives. Small messages wait behind it, so it also gets its
+    /// size in a pool that counted memory has overfilled, unless its share has much.
+    #[must_use]
+    pub fn try_set_for_link(&mut self, bytes: u64) -> bool {
+        let others = self.pool.granted_to(self.share).saturating_sub(self.bytes);
+        if bytes <= self.pool.size() && others <= self.pool.part(STEP_PERCENT) {
+            self.set(bytes);
+        }
+        self.try_set(bytes)
+    }
+
     /// Makes it last as long as any part of a buffer.
     pub fn attach(self, buffer: Bytes) -> Bytes {
         Bytes::from_owner(Granted { buffer, _grant: self })
@@ -340,9 +393,15 @@ impl Grant {
         bytes <= self.pool.small.load(Relaxed)
     }
 
+    /// Returns whether commands of this weight, or their work, are as common as a pipeline of small values.
+    fn is_ordinary(&self, bytes: u64) -> bool {
+        let may_be = self.share != Share::Clients && self.is_small(1);
+        self.is_small(bytes) || may_be && bytes <= self.pool.part_of_clients() / ORDINARY_PER_PART
+    }
+
     /// Returns whether a grant of this size goes before the large ones that wait.
     fn may_pass(&self, bytes: u64) -> bool {
-        self.is_small(bytes) || self.has_turn
+        self.is_ordinary(bytes) || self.has_turn
     }
 
     /// Returns the new sums of all grants, and of those of its share.
@@ -369,42 +428,48 @@ impl Grant {
 
     /// Grows within the bounds.
     fn grow(&mut self, bytes: u64, urgency: Urgency) -> bool {
-        let (more, is_small) = (bytes - self.bytes, self.is_small(bytes));
+        let more = bytes - self.bytes;
         if more > self.pool.size() {
             return false;
         }
         let (all, of_share) = self.add(more);
-        let within = |sum: u64, percent: u64| sum <= self.pool.part(percent);
-        let fits = match self.share {
-            Share::Requests if is_small => {
-                within(all, SMALL_PERCENT) && within(of_share, SMALL_REQUESTS_PERCENT)
-            }
-            Share::Requests => {
-                let percent = if self.has_turn { TURN_PERCENT } else { REQUESTS_PERCENT };
-                within(all, LARGE_PERCENT) && within(of_share, percent)
-            }
-            Share::Work if is_small => within(all, SMALL_PERCENT),
-            Share::Work | Share::Answers => {
-                let answers = self.pool.of(Share::Answers).load(Relaxed);
-                match urgency {
-                    Urgency::None => {
-                        within(all, LARGE_PERCENT) && within(of_share - bytes + answers, WORK_PERCENT)
-                    }
-                    Urgency::Stuck => within(all, LARGE_PERCENT),
-                    Urgency::Last => within(all.saturating_sub(answers / READ_COPIES), LARGE_PERCENT),
-                }
-            }
-            // Also in a pool that counted memory has overfilled, because small messages wait behind these.
-            Share::Calls | Share::Replication if within(of_share - bytes, MARGIN_PERCENT) => true,
-            Share::Peers | Share::Calls | Share::Messages if !is_small => within(all, PEERS_PERCENT),
-            Share::Peers | Share::Calls | Share::Messages | Share::Replication => within(all, 100),
-        };
+        let fits = self.fits(all, of_share, urgency);
         if fits {
             self.note_peak(all)
         } else {
             self.subtract(more)
         }
         fits
+    }
+
+    /// Returns whether it may keep its size, with these sums of all grants and of those of its share.
+    fn fits(&self, all: u64, of_share: u64, urgency: Urgency) -> bool {
+        let pool = &self.pool;
+        let others = of_share - self.bytes;
+        let is_small = self.is_small(self.bytes);
+        let is_ordinary = self.is_ordinary(self.bytes);
+        let bound = pool.bound(is_ordinary.into());
+        let part = pool.part_of_clients();
+        match self.share {
+            Share::Clients if is_small => all <= bound && pool.holders.first_bytes() <= part,
+            // The other half is for replies, and for the request that has the turn.
+            Share::Clients => all <= bound && (of_share <= part / 2 || self.has_turn && self.bytes <= part),
+            // A part of the pool stays free for the work of these requests.
+            Share::Requests => {
+                all <= bound && of_share + pool.part(PART_PERCENT) <= bound && (is_ordinary || others <= part)
+            }
+            Share::Work => {
+                let of_clients = pool.granted_to(Share::Clients);
+                // Its reply will join those of the clients. The rest is for one that later ones wait for.
+                let (parts, beside) = if is_ordinary { (2, of_clients) } else { (1, of_clients + others) };
+                let is_next = urgency != Urgency::None || beside <= parts * pool.part(PART_PERCENT);
+                let unencoded = if urgency == Urgency::Last { of_clients / READ_COPIES } else { 0 };
+                all.saturating_sub(unencoded) <= bound
+                    && (is_small || is_next && pool.paced_bytes() <= parts * part)
+            }
+            Share::Peers | Share::Messages if !is_small => all <= pool.bound(2),
+            Share::Peers | Share::Messages | Share::Replication => all <= pool.size(),
+        }
     }
 
     fn release(&mut self, bytes: u64) {
@@ -416,8 +481,7 @@ impl Grant {
         if !self.is_small(former - bytes) && self.share as usize <= Share::Work as usize {
             self.pool.releases.fetch_add(1, Relaxed);
         }
-        self.pool.work.wake_first();
-        self.pool.requests.wake_first();
+        self.pool.queues.iter().rev().for_each(Queue::wake_first);
     }
 
     fn end_turn(&mut self) {

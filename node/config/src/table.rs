@@ -444,8 +444,9 @@ settings! {
     /// Redisson's replicatedServers. The others report that of a replica, and still take writes. false:
     /// every node is a master, as clients behind a load balancer need it. Not set: the cluster's value.
     single_master: bool, Switch, false;
-    /// Memory for the requests and replies of all client connections together. The node closes a connection
-    /// that would exceed it, unless that connection holds at most 64 KiB.
+    /// Memory that all clients together may hold at their own pace: unfinished requests, open transactions
+    /// and unread replies. It is at most a quarter of the free memory, and bounds the length of a request.
+    /// Beyond it large requests wait, and the node closes the slowest client.
     client_buffer_bytes: u64, Size(1 << 20..=1 << 40, "bytes"), 1 << 30;
     /// Close a client connection after this many seconds without input. 0: never.
     client_idle_s: u64, Int(0..=2_147_483_647, "seconds"), 0, Live;

@@ -57,4 +57,5 @@ pub use shared::{Backlogs, Confirmed, Limit, Redundancy, Waited};
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};
 pub use subscribers::notify::Notifications;
 pub use walk::key_range::KeyRange;
+pub use walk::scan::memory_of_keys;
 pub use walk::{KeysInOrder, Reach};

@@ -11,5 +11,11 @@ caskade_engine::planted_bugs! {
         EqualTextIsWritten,
         /// A record does not show that its expiry is relative, so that of its copy steps with a correction.
         CopiesAreAbsolute,
+        /// R33: a request that is still arriving has the weight of one that runs.
+        UploadsHaveTheirWeight,
+        /// R33: the requests behind replies that their client does not read keep their weight.
+        UnreadRequestsKeepWeight,
+        /// R33: a request that has waited for memory runs although its client has left.
+        RunsForLeftClient,
     }
 }

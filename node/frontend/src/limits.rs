@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use caskade_base::pool::Pool;
+use caskade_base::pool::{Pool, Share};
 use caskade_config::Settings;
 
 /// Bytes that a request may have beyond its largest value (keys, other arguments, further small values), and
 /// a reply beyond the largest value.
 const OVERHEAD_BYTES: usize = 16 << 20;
 
-/// Memory that each connection may use without a grant: a small command, and its buffers.
+/// Memory that each connection may use without a grant: half for its buffers, and half for small commands.
 pub(super) const UNRESERVED_BYTES: u64 = 8 << 10;
 /// Part of the pool that all connections together may use in that way.
 const UNRESERVED_PARTS: u64 = 2;
@@ -36,12 +36,8 @@ pub struct ClientLimits {
     pub pipeline_max: usize,
     /// Longest value, bytes.
     pub value_bytes_max: usize,
-    /// Maximum bytes of requests and replies in memory, over all connections.
-    pub buffer_bytes_max: u64,
     /// Whether DEBUG is allowed.
     pub debug_commands: bool,
-    /// Bytes of requests and replies in memory now, over all connections.
-    pub(super) buffer_bytes: AtomicU64,
     /// Commands in flight that count in the [budget](crate::connection::depth) of the order by key.
     pub(super) pipelined_by_key: AtomicUsize,
     /// The memory for the requests of the node.
@@ -65,9 +61,7 @@ impl ClientLimits {
             patience_s: AtomicU64::new(0),
             pipeline_max: settings.max_pipeline as usize,
             value_bytes_max: usize::try_from(settings.max_value_bytes).unwrap_or(usize::MAX),
-            buffer_bytes_max: settings.client_buffer_bytes,
             debug_commands: settings.debug_commands,
-            buffer_bytes: AtomicU64::new(0),
             pipelined_by_key: AtomicUsize::new(0),
             pool: Arc::default(),
         }
@@ -102,8 +96,8 @@ impl ClientLimits {
         self.value_bytes_max.saturating_add(OVERHEAD_BYTES)
     }
 
-    /// Returns the bytes of requests and replies in memory now, over all connections.
+    /// Returns the bytes that all clients hold at their own pace.
     pub fn buffer_bytes(&self) -> u64 {
-        self.buffer_bytes.load(Ordering::Relaxed)
+        self.pool.granted_to(Share::Clients)
     }
 }

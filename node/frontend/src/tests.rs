@@ -154,7 +154,8 @@ async fn one_client_too_many_gets_the_error_over_tls() {
 
 #[tokio::test]
 async fn large_input_over_its_bound_ends_with_a_close_notify() {
-    let limits = ClientLimits { buffer_bytes_max: 1, ..ClientLimits::default() };
+    let limits = ClientLimits::default();
+    limits.pool.limit_clients(500_000);
     let served = Served::start(limits).await;
     let mut stream = served.connect(served.redis).await;
     let begin = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\n{}", "v".repeat(100_000));

@@ -170,7 +170,8 @@ impl Draft {
     /// That of [`check_created`].
     pub fn keep_answer(&mut self, outcome: &Outcome) -> Result<usize, Failure> {
         let bytes = outcome.bytes();
-        self.created.answered += if let Outcome::Reply(_) = outcome { 0 } else { bytes };
+        let is_first = std::mem::replace(&mut self.created.answered_keys, self.keys.len()) < self.keys.len();
+        self.created.answered += if is_first && !matches!(outcome, Outcome::Reply(_)) { bytes } else { 0 };
         *if let Outcome::Reply(_) = outcome {
             &mut self.created.elements
         } else {

@@ -36,8 +36,11 @@ pub(super) struct Created {
     pub(super) values: usize,
     /// Those of pages, and of the replies of calls.
     pub(super) elements: usize,
-    /// The part of `values` that is answers. Whoever has read these values counts them, too.
+    /// The part of `values` that is the first answer of a key. Whoever has read these values counts them,
+    /// too, but only once.
     pub(super) answered: usize,
+    /// Number of the keys at the last answer.
+    pub(super) answered_keys: usize,
 }
 
 /// The state to which [`Draft::roll_back`] returns.
@@ -153,7 +156,7 @@ impl Draft {
 
     /// Returns the memory of the steps that have ended, with one copy of each for a message or a reply.
     pub(super) fn memory_bytes(&self) -> u64 {
-        let Created { values, elements, answered } = self.created;
+        let Created { values, elements, answered, .. } = self.created;
         let created = ((values + elements) as u64).saturating_sub(self.prepaid_bytes);
         (2 * created).saturating_sub(answered as u64) + RECORD_BYTES * self.keys.len() as u64
     }

@@ -21,8 +21,6 @@ const PENDING_MAX: usize = 8192;
 const WAITING_MAX: usize = 65_536;
 /// Further ones for each client, whose first commands count in no budget of the front ends.
 const WAITING_PER_CLIENT: usize = 8;
-/// Maximum of bytes of pending writes and waiting requests of one node.
-const BYTES_UNDER_WAY_MAX: u64 = 512 << 20;
 /// Time for which a write waits for a replica before the replica is suspended.
 const REPLICA_TIMEOUT_MS: u64 = 3000;
 
@@ -70,7 +68,6 @@ pub(super) fn limits(settings: &Settings) -> DataLimits {
         pending_max: PENDING_MAX,
         tombstone_keep_ms: settings.tombstone_keep_s * 1000,
         waiting_max: WAITING_MAX + WAITING_PER_CLIENT * settings.max_clients as usize,
-        in_flight_bytes_max: BYTES_UNDER_WAY_MAX,
         value_bytes_max: settings.max_value_bytes,
         migration_bytes_per_s: settings.migration_bytes_per_s,
         scrub_bytes_per_s: settings.scrub_bytes_per_s,

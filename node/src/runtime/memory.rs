@@ -64,7 +64,9 @@ pub(super) fn limit_of(settings: &Settings) -> Option<u64> {
 /// Returns the node's pool, with a size that serves until the guard has measured the process.
 pub(super) fn first_pool(settings: &Settings) -> Arc<Pool> {
     let pool = Arc::new(Pool::default());
-    pool.resize(limit_of(settings).map_or(u64::MAX, |limit| limit.max(ADVISED_LIMIT_BYTES) / 4 * 3));
+    if let Some(limit) = limit_of(settings) {
+        pool.resize(limit.max(ADVISED_LIMIT_BYTES) / 4 * 3);
+    }
     pool
 }
 

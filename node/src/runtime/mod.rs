@@ -206,6 +206,7 @@ impl Node {
         let stats = parts.stats.clone();
         let member = Arc::new(Member::new(&context, parts));
         let admin = Arc::new(Admin::new(&context, control.clone(), addresses.clone(), member.clone()));
+        context.plane.pool().limit_clients(context.settings.client_buffer_bytes);
         Self {
             id: context.id,
             cluster_id: context.cluster_id,

@@ -102,6 +102,8 @@ pub enum Profile {
     /// Flushes, KEYS, DBSIZE and each command with several keys beside other clients, with and without mixed
     /// faults.
     AtOnce,
+    /// Clients that send and read at any pace, stop midway or leave, beside a bystander, with tiny pools.
+    Paces,
 }
 
 impl Profile {

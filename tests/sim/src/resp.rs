@@ -21,6 +21,7 @@ mod messages;
 mod model;
 pub(crate) mod moves;
 pub(crate) mod neighbours;
+pub(crate) mod paces;
 pub(crate) mod pipelines;
 mod queue;
 mod reply;

@@ -57,8 +57,8 @@ static CHOSEN: OnceLock<Vec<Choice>> = OnceLock::new();
 fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
     use Profile::{
         Absences, Bursts, Collections, Counts, Deliveries, Flush, Full, GiveUp, Half, History, Large,
-        Membership, Mixed, OlderBase, Reassembly, Restored, Scripts, Sequences, Sharing, Soak, Strangers,
-        Takeover, Weak,
+        Membership, Mixed, OlderBase, Paces, Reassembly, Restored, Scripts, Sequences, Sharing, Soak,
+        Strangers, Takeover, Weak,
     };
     match (choice, kind) {
         (_, Sequences) => Some("its clusters are listed"),
@@ -81,7 +81,7 @@ fn exclusion(kind: Profile, choice: Choice) -> Option<&'static str> {
         (Choice::TinyPool, Counts | Bursts | Deliveries | Strangers | Sharing) => {
             Some("it bounds rounds or waits")
         }
-        (Choice::TinyPool, Full) => Some("it sets the memory of its nodes itself"),
+        (Choice::TinyPool, Full | Paces) => Some("it sets the memory of its nodes itself"),
         (Choice::ThreeCopies, Absences | Strangers) => Some("it chooses the number of copies itself"),
         (Choice::Witness | Choice::ThreeCopies, OlderBase | Reassembly | GiveUp | Soak)
         | (Choice::Witness, Restored) => Some("its course needs a stand-in among three nodes"),

@@ -54,6 +54,8 @@ struct State {
     reset: Option<Instant>,
     /// Whether the client's buffer is full for good.
     is_stalled: bool,
+    /// Bytes that the client may leave unread before the node's writes wait, and the task that does.
+    window: Option<(usize, Option<Waker>)>,
     /// Whether bytes are neither fragmented nor delayed.
     is_steady: bool,
     /// Address of the client, if it is not on the node's machine.
@@ -82,6 +84,7 @@ impl Socket {
             left: None,
             reset: None,
             is_stalled: false,
+            window: None,
             is_steady: false,
             host: None,
             is_of_sentinel: false,
@@ -136,9 +139,15 @@ impl Socket {
     /// Closes the client's side. Reads still return what the node writes before it can know that.
     pub(crate) fn leave(&self) {
         self.half_close();
-        let State { ways: [sent, received], left, .. } = &mut *self.state.lock();
+        let State { ways: [sent, received], left, window, .. } = &mut *self.state.lock();
+        window.take().and_then(|(_, writer)| writer).into_iter().for_each(Waker::wake);
         *left = left.or(Some(sent.next_arrival()));
         received.end = *left;
+    }
+
+    /// Lets the writes of the node wait while the client has so many unread bytes.
+    pub(crate) fn limit_unread(&self, bytes: usize) {
+        self.state.lock().window = Some((bytes, None));
     }
 
     /// Lets no write of the node succeed any more.
@@ -160,6 +169,11 @@ impl Probe for Socket {
         has_come(self.state.lock().ways[0].segments.front().map(|(due, _)| *due))
     }
 
+    fn unread_bytes(&self) -> usize {
+        let state = self.state.lock();
+        state.ways[0].segments.iter().filter(|(due, _)| has_come(Some(*due))).map(|it| it.1.len()).sum()
+    }
+
     fn side(&self) -> Side {
         let state = self.state.lock();
         match (has_come(state.reset), has_come(state.ways[0].end)) {
@@ -173,7 +187,8 @@ impl Probe for Socket {
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { state, is_of_node, timer } = self.get_mut();
-        let way = &mut state.lock().ways[usize::from(!*is_of_node)];
+        let State { ways, window, .. } = &mut *state.lock();
+        let way = &mut ways[usize::from(!*is_of_node)];
         way.reader = Some(cx.waker().clone());
         let Some(due) = way.segments.front().map(|(due, _)| *due).or(way.end) else { return Poll::Pending };
         if due > Instant::now() {
@@ -185,13 +200,15 @@ impl AsyncRead for Socket {
             if bytes.is_empty() {
                 way.segments.pop_front();
             }
+            let writer = window.as_mut().filter(|_| !*is_of_node).and_then(|(_, writer)| writer.take());
+            writer.into_iter().for_each(Waker::wake);
         }
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, mut bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut state = self.state.lock();
         if state.is_stalled {
             return Poll::Pending;
@@ -202,6 +219,14 @@ impl AsyncWrite for Socket {
         if has_come(state.left) {
             state.reset.get_or_insert(Instant::now() + 2 * LATENCY);
             return Poll::Ready(Ok(bytes.len()));
+        }
+        if let State { ways: [_, received], window: Some((most, writer)), .. } = &mut *state {
+            let room = *most - received.segments.iter().map(|(_, unread)| unread.len()).sum::<usize>();
+            if room == 0 {
+                *writer = Some(cx.waker().clone());
+                return Poll::Pending;
+            }
+            bytes = &bytes[..room.min(bytes.len())];
         }
         drop(state);
         Poll::Ready(Ok(if bytes.is_empty() { 0 } else { self.send_some(bytes) }))

@@ -35,6 +35,7 @@ const TRACKING: u64 = 16;
 const DELIVERIES: u64 = 40;
 const MOVES: u64 = 12;
 const AT_ONCE: u64 = 32;
+const PACES: u64 = 32;
 const STANDBY: u64 = 10;
 const SOAK: u64 = 3;
 const ABSENCES: u64 = 24;
@@ -255,6 +256,11 @@ fn failure_of_another_node_fails_no_write_and_returns_no_delivered_job() {
 #[test]
 fn command_on_several_keys_or_on_all_acts_at_one_moment() {
     must_be_clean("at-once", AT_ONCE);
+}
+
+#[test]
+fn no_client_sets_the_pace_for_a_bystander() {
+    must_be_clean("paces", PACES);
 }
 
 #[test]

@@ -39,6 +39,16 @@ fn all_loads_stay_within_the_limit() {
 }
 
 #[test]
+fn slow_clients_delay_no_ordinary_request() {
+    passes(&["slow_clients", "--loads", "steady_upload", "stopped_transactions", "--peer", "none"]);
+}
+
+#[test]
+fn all_slow_and_large_clients_stay_within_the_limit() {
+    passes(&["slow_clients", "--peer", "none"]);
+}
+
+#[test]
 fn reply_that_can_never_fit_is_refused_without_an_effect() {
     with_cluster(Builder::new(1).sync("never").arg("--memory-limit", "96M"), LIMIT, async |cluster| {
         let mut client = cluster.node(0)?.client().await?;

@@ -108,7 +108,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
         "raise max_clients, or find the clients that keep connections (CLIENT LIST)";
     "few-open-files" Warning few_open_files:
         "let the process open more files (LimitNOFILE of systemd, ulimit -n)";
-    "buffers-near-limit" Warning buffers_near_limit: "raise client_buffer_bytes, or use smaller pipelines";
+    "buffers-near-limit" Warning buffers_near_limit: "raise memory_limit or client_buffer_bytes";
     "clients-rejected" Warning clients_rejected: "see max_clients, memory_limit, protected_mode and the log";
     "log-lines-dropped" Warning log_lines_dropped: "check the disk of the log, or the program that reads it";
 

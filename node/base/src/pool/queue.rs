@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::bugs::PoolBug;
 use super::{Grant, Share, Shortage, Urgency};
 
 /// Time without a release after which the order no longer counts. The holders may be waiting for a later
@@ -144,12 +145,14 @@ impl Grant {
                 true => Urgency::Stuck,
                 false => Urgency::None,
             };
-            if (is_first || is_stuck || self.may_pass(bytes))
-                && (self.grow(bytes, urgency) || self.grow_in_turn(bytes))
-            {
-                return Ok(());
+            if is_first || is_stuck || self.may_pass(bytes) {
+                if self.grow(bytes, urgency) || self.grow_in_turn(bytes) {
+                    return Ok(());
+                }
+                pool.close_slowest(self.share, self.is_small(bytes));
             }
-            if is_first && since.elapsed() >= STUCK_MAX {
+            // The clients that hold much make progress, or are closed.
+            if is_first && since.elapsed() >= STUCK_MAX && pool.paced_bytes() < pool.margin_of_clients() {
                 pool.given_up.fetch_add(1, Relaxed);
                 return Err(Shortage::Stuck);
             }
@@ -157,9 +160,11 @@ impl Grant {
         }
     }
 
-    /// Takes the turn of the requests, if it is free and gives the grant this size.
+    /// Takes the turn of the clients, if it is free and gives the grant this size.
     fn grow_in_turn(&mut self, bytes: u64) -> bool {
-        if self.share != Share::Requests || self.pool.is_turn_taken.swap(true, Relaxed) {
+        let wants_turn =
+            self.share == Share::Clients && !self.is_small(bytes) && !PoolBug::GrowersHaveNoTurn.is_planted();
+        if !wants_turn || self.pool.is_turn_taken.swap(true, Relaxed) {
             return false;
         }
         self.has_turn = true;
@@ -173,7 +178,7 @@ impl Grant {
     /// Takes this size for a message that is on its way: when there is room, or else after a short time.
     async fn wait_briefly(&mut self, bytes: u64) {
         let began = Instant::now();
-        while !self.try_set(bytes) && began.elapsed() < LINK_WAIT_MAX {
+        while !self.try_set_for_link(bytes) && began.elapsed() < LINK_WAIT_MAX {
             sleep(LINK_PAUSE).await;
         }
         self.set(bytes);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -24,7 +25,7 @@ fn fits(pool: &Arc<Pool>, share: Share, bytes: u64) -> bool {
 async fn each_share_has_room_beside_those_that_wait_for_it() {
     let pool = pool();
     let mut held = Vec::new();
-    for share in [Share::Requests, Share::Work, Share::Calls, Share::Replication] {
+    for share in [Share::Requests, Share::Work, Share::Peers, Share::Replication] {
         assert!(fits(&pool, share, 5 * MIB), "{share:?}");
         for bytes in [4 * MIB, MIB] {
             while let mut grant = pool.grant(share)
@@ -69,15 +70,20 @@ async fn large_work_is_served_in_the_order_of_arrival_and_small_work_passes() {
 async fn requests_that_grow_together_all_complete() {
     let pool = pool();
     let requests = (0..20).map(|_| async {
-        let mut grant = pool.grant(Share::Requests);
-        for mib in 1..=30 {
-            grant.wait_for(mib * MIB).await?;
+        let mut holder = pool.holder();
+        for mib in 1..=18 {
+            holder.wait_for(mib * MIB).await?;
             sleep(Duration::from_millis(1)).await;
         }
+        let mut running = pool.grant(Share::Requests);
+        running.wait_for(36 * MIB).await?;
+        holder.hand_over(0, &mut running);
+        running.set(54 * MIB);
+        sleep(Duration::from_secs(2)).await;
         Ok::<(), Shortage>(())
     });
     futures::future::try_join_all(requests).await.unwrap();
-    assert!(pool.take_peak() <= 60 * MIB);
+    assert!(pool.take_peak() <= 67 * MIB);
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,7 +99,7 @@ async fn wait_ends_at_once_if_the_pool_is_too_small_and_later_if_nothing_moves()
 #[tokio::test(start_paused = true)]
 async fn later_answers_of_a_pipeline_leave_room_for_its_first_command() {
     let pool = pool();
-    let _later = pool.count(Share::Answers, 80 * MIB);
+    let _later = pool.count(Share::Clients, 80 * MIB);
     assert!(!fits(&pool, Share::Work, MIB));
     assert_eq!(pool.grant(Share::Work).wait_for(40 * MIB).await, Ok(()));
 }
@@ -107,12 +113,53 @@ async fn pipeline_ends_although_its_first_commands_queue_last() {
         tokio::spawn(async move {
             sleep(Duration::from_millis(delay_ms)).await;
             let meter = Meter::new(&pool, Share::Work);
-            meter.reserve(arrival, 30 * MIB).await.map(|()| pool.count(Share::Answers, 15 * MIB))
+            meter.reserve(arrival, 30 * MIB).await.map(|()| pool.count(Share::Clients, 15 * MIB))
         })
     }));
     for command in commands {
         command.await.unwrap().unwrap();
     }
+}
+
+/// Holds memory for a client that moves so many bytes in each second. Returns its number once it is closed.
+async fn hold(pool: &Arc<Pool>, number: usize, bytes: u64, moved: usize) -> usize {
+    let mut holder = pool.holder();
+    holder.set(bytes);
+    while tokio::time::timeout(Duration::from_secs(1), holder.until_needed(bytes)).await.is_err() {
+        holder.note_moved(moved);
+    }
+    number
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_work_closes_the_slow_clients_that_it_needs_and_ordinary_work_none() {
+    let pool = pool();
+    let clients = [(1000, 0), (10 * MIB, 1 << 20), (10 * MIB, 0), (10 * MIB, 1000), (5 * MIB, 0)];
+    let mut closed = FuturesUnordered::from_iter(
+        clients.into_iter().enumerate().map(|(number, (bytes, moved))| hold(&pool, number, bytes, moved)),
+    );
+    assert!(tokio::time::timeout(Duration::from_millis(60_500), closed.next()).await.is_err());
+    assert!([Share::Clients, Share::Requests, Share::Work].iter().all(|share| fits(&pool, *share, 30_000)));
+    assert!(fits(&pool, Share::Requests, MIB / 4) && fits(&pool, Share::Work, MIB / 4));
+    let (mut work, mut numbers) = (pool.grant(Share::Work), Vec::new());
+    tokio::select! {
+        waited = work.wait_for(60 * MIB) => waited.unwrap(),
+        () = async { loop { numbers.extend(closed.next().await) } } => {}
+    }
+    assert!(matches!(numbers[..], [2] | [3] | [2..=4, 2..=4]), "{numbers:?}");
+}
+
+#[test]
+fn value_that_leaves_without_a_copy_counts_once() {
+    let pool = pool();
+    let entry = caskade_kv::Entry { value: vec![0; 1 << 20].into(), user_flags: 0, expiry_ms: 0, version: 1 };
+    let mut outcome = caskade_kv::Outcome::Entry(Some(entry));
+    pool.keep(&mut outcome);
+    assert_eq!(pool.figures().granted_bytes, 2 * MIB);
+    pool.forgo_encoding(outcome.last_text().unwrap());
+    assert_eq!(pool.figures().granted_bytes, MIB);
+    drop(outcome);
+    assert_eq!(pool.figures().granted_bytes, 0);
 }
 
 #[test]

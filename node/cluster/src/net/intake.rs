@@ -21,11 +21,11 @@ pub(super) struct Intake {
 impl Intake {
     pub(super) fn of_calls(pool: &Arc<Pool>, class: Class) -> Self {
         let (share, copies) = match class {
-            Class::Control => (Share::Calls, 0),
-            Class::Requests => (Share::Calls, WRITTEN_COPIES),
+            Class::Control => (Share::Peers, 0),
+            Class::Requests => (Share::Peers, WRITTEN_COPIES),
             // A follower sends no frame of its own.
             Class::Replication => (Share::Replication, WRITTEN_COPIES - 1),
-            Class::Bulk => (Share::Calls, WRITTEN_COPIES - 1),
+            Class::Bulk => (Share::Peers, WRITTEN_COPIES - 1),
         };
         Self { grant: pool.grant(share), share, copies, may_wait: true }
     }
@@ -40,7 +40,7 @@ impl Intake {
         let bytes = self.weight(frames.awaited().unwrap_or(0));
         if !self.may_wait {
             self.grant.set(bytes);
-        } else if !self.grant.try_set(bytes) {
+        } else if !self.grant.try_set_for_link(bytes) {
             // These shares always get their memory in the end.
             let _ = Box::pin(self.grant.wait_for(bytes)).await;
         }

@@ -263,8 +263,9 @@ impl Surroundings for Here<'_> {
         self.lease.is_some_and(|lease| self.shared.lease.held_until_now(lease))
     }
 
-    fn check_in_flight(&self, action: &Action) -> Result<(), Failure> {
-        if self.shared.in_flight.admits(|| action.bytes()) { Ok(()) } else { Err(full()) }
+    fn check_in_flight(&self) -> Result<(), Failure> {
+        // A pending write that has timed out outlasts the grant of its request.
+        if self.shared.in_flight.counts().0 <= self.shared.pool.size() { Ok(()) } else { Err(full()) }
     }
 
     fn check_room<A, W, D>(&self, primary: &Primary<A, W, D>, need: partition::Need) -> Result<(), Failure> {

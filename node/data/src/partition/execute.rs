@@ -266,7 +266,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             return Err(overloaded(self.pending_len()).into());
         }
         if action.writes() {
-            node.check_in_flight(action)?;
+            node.check_in_flight()?;
             if self.lacks_followers() && self.is_new_write(action) {
                 let waits: bool = self.has_unmerged_copy() || node.expects_follower();
                 return Err(if waits { Stopped::Locked } else { Failure::no_replicas().into() });

@@ -127,7 +127,7 @@ pub(crate) trait Surroundings {
     fn kept_lease(&self) -> bool;
 
     /// Fails if the operations in flight on the node have reached their limit of bytes.
-    fn check_in_flight(&self, action: &Action) -> Result<(), Failure>;
+    fn check_in_flight(&self) -> Result<(), Failure>;
 
     /// Fails if the disk of a copy has no room for a write.
     fn check_room<A, W, D>(&self, primary: &Primary<A, W, D>, need: Need) -> Result<(), Failure>;

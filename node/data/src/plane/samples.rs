@@ -95,7 +95,6 @@ pub(super) fn limits() -> DataLimits {
         replica_timeout_ms: 3_000,
         pending_max: 10,
         waiting_max: 10,
-        in_flight_bytes_max: 4 << 20,
         value_bytes_max: 1 << 20,
         migration_bytes_per_s: 0,
         scrub_bytes_per_s: 0,

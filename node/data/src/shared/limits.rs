@@ -19,8 +19,6 @@ pub struct DataLimits {
     pub pending_max: usize,
     /// Requests that wait for a primary at once; further ones are refused.
     pub waiting_max: usize,
-    /// Bytes of keys and values of all pending writes and waiting requests; further large ones are refused.
-    pub in_flight_bytes_max: u64,
     /// Maximum length of a value that a command computes from the present one, bytes.
     pub value_bytes_max: u64,
     /// Rate of all copies of partitions from this node, bytes per second; 0: no limit.

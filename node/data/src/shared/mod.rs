@@ -221,7 +221,7 @@ impl Shared {
             pause: Pause::default(),
             functions: OnceLock::new(),
             frozen: FrozenList::default(),
-            in_flight: InFlight::new(limits.in_flight_bytes_max, limits.waiting_max),
+            in_flight: InFlight::new(limits.waiting_max),
             databases: Arc::default(),
             channels: Arc::new(Channels::within(&pool)),
             tracking: Arc::default(),
@@ -269,7 +269,7 @@ impl Shared {
 
     /// Returns whether background work should add no pending writes.
     pub(crate) fn has_many_writes(&self) -> bool {
-        self.in_flight.is_full() || self.in_flight.counts().0 > self.pool.size() / PENDING_PARTS
+        self.in_flight.counts().0 > self.pool.size() / PENDING_PARTS
     }
 
     /// Returns the witnesses whose disk or memory takes no more data.

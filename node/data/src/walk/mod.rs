@@ -9,7 +9,7 @@ mod changes;
 mod empty;
 pub(crate) mod key_range;
 mod range;
-mod scan;
+pub(crate) mod scan;
 mod shares;
 mod sums;
 mod vacant;

@@ -1,12 +1,14 @@
 //! Pages of the cluster's keys in key-hash order (SCAN).
 //!
-//! Invariant: a page ends only when it has examined as many keys as were asked for, or after the last key.
+//! Invariant: a page ends only when it has examined as many keys as were asked for, when they fill its
+//! memory, or after the last key.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use caskade_base::id::Partition;
-use caskade_engine::scan::POSITION_STEP;
+use caskade_base::pool::READ_COPIES;
+use caskade_engine::scan::{PAGE_BYTES_PER_KEY, POSITION_STEP};
 use caskade_engine::slots::{PARTITIONS, all_partitions};
 use caskade_engine::spaces::{Space, home_of};
 use caskade_kv::collection::Kind;
@@ -34,8 +36,24 @@ const VACANT_RUN: usize = 15;
 const TYPICAL_KEYS_MIN: usize = 16;
 /// A page of at least so many partitions takes them whole, and may exceed its limit by one of them.
 const WHOLE_PARTITIONS_MIN: usize = 8;
+/// Memory of a key in a list and in its reply, beside its text.
+const KEY_BYTES: u64 = 96;
+/// Memory for each key that a page asks for.
+const ASKED_BYTES: u64 = KEY_BYTES + READ_COPIES * PAGE_BYTES_PER_KEY as u64;
+/// Part of the pool that one page may fill.
+const PAGE_PARTS: u64 = 16;
+
+/// Returns the memory of listed keys and of their reply.
+pub fn memory_of_keys(keys: &[Bytes]) -> u64 {
+    keys.iter().map(|key| KEY_BYTES + READ_COPIES * key.len() as u64).sum()
+}
 
 impl Walker {
+    /// Returns the memory from which on a page for so many keys takes no further one.
+    pub fn memory_for(&self, limit: usize) -> u64 {
+        ASKED_BYTES.saturating_mul(limit as u64).min(self.shared.pool.size() / PAGE_PARTS).max(ASKED_BYTES)
+    }
+
     /// Returns a page of live keys in key-hash order; a cursor stays valid across failover and migration.
     ///
     /// # Errors
@@ -71,6 +89,7 @@ impl Walker {
         let partitions = home.map_or(all_partitions(), |home| home..home + 1);
         let (mut partition, mut from) = place_of(cursor).max((partitions.start, 0));
         let (mut keys, mut examined) = (Vec::new(), 0);
+        let mut room = self.memory_for(limit);
         let mut vacant_run = 0;
         // Partitions that are asked at one time. They double while each has fewer keys than its share.
         let mut width = 1;
@@ -81,13 +100,13 @@ impl Walker {
             if vacant.is_none() && vacant_run >= VACANT_RUN {
                 vacant = Some(self.vacant(reach, partition..partitions.end, listing.namespace.stored).await);
             }
-            let wanted = limit.saturating_sub(examined);
+            let wanted = limit.saturating_sub(examined).min(room.div_ceil(ASKED_BYTES) as usize);
             width = typical.map_or(width, |keys| wanted.div_ceil(keys).clamp(1, SCAN_PARTITIONS_MAX));
             let asked = self.next_partitions(reach, partition..partitions.end, vacant.as_deref(), width);
             if asked.is_empty() {
                 return Ok(ScanPage { next: 0, keys });
             }
-            if examined >= limit {
+            if wanted == 0 {
                 break;
             }
             let share = typical.map_or(wanted.div_ceil(asked.len()), |keys| 2 * keys);
@@ -104,9 +123,10 @@ impl Walker {
                 vacant_run = if page.is_empty() && next.is_none() { vacant_run + 1 } else { 0 };
                 let is_typical = (TYPICAL_KEYS_MIN..=limit / WHOLE_PARTITIONS_MIN).contains(&page.len());
                 typical = (is_typical && from == 0 && next.is_none()).then_some(page.len());
+                room = room.saturating_sub(memory_of_keys(&page));
                 keys.extend(page);
                 (partition, from) = next.map_or((answered + 1, 0), |next| (answered, next));
-                if examined >= limit {
+                if examined >= limit || room == 0 {
                     break;
                 }
                 if next.is_some() {

@@ -39,6 +39,11 @@ pub trait Probe {
         false
     }
 
+    /// Returns about how many bytes that input has.
+    fn unread_bytes(&self) -> usize {
+        0
+    }
+
     /// Returns the address of a simulated client; `None` if it is on the node's machine.
     fn peer(&self) -> Option<SocketAddr> {
         None
@@ -58,6 +63,10 @@ impl Probe for TcpStream {
     // The runtime learns of new input only at its next poll of the sockets.
     fn has_unread(&self) -> bool {
         SockRef::from(self).peek(&mut [MaybeUninit::uninit()]).is_ok_and(|count| count > 0)
+    }
+
+    fn unread_bytes(&self) -> usize {
+        rustix::io::ioctl_fionread(self).unwrap_or(0) as usize
     }
 }
 

@@ -58,6 +58,13 @@ impl Probe for ClientStream {
             }
         }
     }
+
+    fn unread_bytes(&self) -> usize {
+        match self {
+            Self::Batched(socket) => socket.stream.unread_bytes(),
+            Self::Alone { stream, .. } => stream.tcp().unread_bytes(),
+        }
+    }
 }
 
 impl AsyncRead for ClientStream {

@@ -11,10 +11,8 @@ use crate::limits::ClientLimits;
 
 /// Budget of the commands in the order by key.
 const BY_KEY_MAX: usize = 8192;
-/// Bytes that such a connection may have in flight while many buffers are used.
+/// Bytes that such a connection may have in flight while the clients' part of the pool is full.
 const CROWDED_BYTES_MAX: usize = 256 << 10;
-/// Part of `client_buffer_bytes` from which on that applies, so that a low setting closes no connection.
-const CROWDED_PARTS: u64 = 8;
 /// Commands that a connection may always have in flight. They do not count.
 const DEPTH_MIN: usize = 8;
 /// Part of the unused budget that one connection may take.
@@ -36,8 +34,7 @@ impl Depth {
         if !is_by_key {
             return self.limits.pipeline_max;
         }
-        let is_crowded = self.limits.buffer_bytes() > self.limits.buffer_bytes_max / CROWDED_PARTS;
-        if is_crowded && bytes() > CROWDED_BYTES_MAX {
+        if !self.limits.pool.may_clients_grow() && bytes() > CROWDED_BYTES_MAX {
             return 1;
         }
         let others = self.limits.pipelined_by_key.load(Ordering::Relaxed) - self.counted;

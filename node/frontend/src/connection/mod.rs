@@ -7,7 +7,7 @@
 //!
 //! Closes the connection, after the replies to the requests in flight, when the client or the node stops,
 //! when its user is deleted, and when a limit on memory or time is reached. As in Redis, the requests that
-//! have arrived run even if their client has left.
+//! have arrived run even if their client has left, unless they have had to wait for memory.
 
 pub(crate) mod arrival;
 pub(crate) mod batched;
@@ -20,29 +20,27 @@ pub(crate) mod pipeline;
 pub mod port;
 pub(crate) mod protocol;
 pub(crate) mod read_ahead;
+mod reserving;
+mod sending;
 pub(crate) mod server;
 pub(crate) mod shared_state;
 pub mod threads;
 
-use std::future::poll_fn;
 use std::io;
 use std::ops::ControlFlow;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use caskade_base::mutation::{Mutation, planted};
-use caskade_base::pool::WRITTEN_COPIES;
-use futures::future::{OptionFuture, select};
+use caskade_data::Presence;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 
 use self::batched::Socket;
-use self::connection_memory::{ConnectionMemory, NO_MEMORY, STALLED, Silence};
+use self::connection_memory::{ConnectionMemory, Need, Silence, UNREAD};
 use self::depth::Depth;
 use self::pipeline::{OUT_BYTES_MAX, Pipeline};
 use self::protocol::{Accepted, ClientProtocol, Halt, Interrupt};
@@ -54,16 +52,13 @@ use super::security::EarlyInput;
 
 /// Time that sending the end of a connection may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Upper bound of the output that waits for a batch. A longer one gains nothing, and delays the others.
-const BATCHED_BYTES_MAX: usize = 32 << 10;
 /// Upper bound of the unread input that is refused behind a failed write, so that a connection which never
 /// pauses is served again.
 const REFUSED_BYTES_MAX: usize = 32 << 10;
 
-/// Bytes of input from which on they are taken for one long request.
-const LONG_REQUEST_BYTES: usize = 128 << 10;
-/// Part by which the buffer of a long request with many arguments grows.
-const GROWTH_PARTS: usize = 4;
+/// Error reply to a client that has closed its side while its requests waited for memory.
+const DESERTED: &str = "out of memory: this client has closed its connection while its requests waited for \
+    memory. Commands without a reply were not executed. Keep the connection open until all replies arrive";
 
 /// The only reply that a handshake gets before it has run.
 pub(super) const OK: &str = "+OK\r\n";
@@ -87,6 +82,7 @@ pub(super) struct Connection<P: ClientProtocol, S> {
     stopping: bool,
     probe: fn(&S) -> Side,
     has_unread: fn(&S) -> bool,
+    unread_bytes: fn(&S) -> usize,
     /// Set behind a failed write: the bytes of unread input that may still have arrived with it.
     refusable_bytes: Option<usize>,
     /// Set once the client has closed its side. Requests before that end may still be unread.
@@ -112,6 +108,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             stopping: false,
             probe: |_| Side::Open,
             has_unread: |_| false,
+            unread_bytes: |_| 0,
             refusable_bytes: None,
             departure: None,
             is_all_read: false,
@@ -159,7 +156,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     where
         S: Probe,
     {
-        Self { probe: S::side, has_unread: S::has_unread, ..self }
+        Self { probe: S::side, has_unread: S::has_unread, unread_bytes: S::unread_bytes, ..self }
     }
 
     /// Serves the client until it disconnects or the node stops.
@@ -202,14 +199,13 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             let wants_input = (all_started || matches!(halt, Halt::Blocked | Halt::Gathering))
                 && !self.pipeline.closing
                 && !self.is_all_read;
-            let lacking = match self.reserve(halt, wants_input) {
-                Ok(lacking) => lacking,
+            let lack = match self.reserve(halt, wants_input) {
+                Ok(lack) => lack,
                 Err(refusal) => return self.end_without_memory(&refusal).await,
             };
-            let may_read = wants_input && lacking == 0;
-            // The replies that are pending return their memory without a wait.
+            let may_read = wants_input && lack == Need::Nothing;
             let is_idle = self.pipeline.is_empty();
-            let stall = self.memory.stall().filter(|_| may_read && is_idle || halt == Halt::Blocked);
+            let need = self.need(halt, lack);
             // Biased: CLIENT KILL and complete replies come before new input, so that input cannot starve
             // them.
             tokio::select! {
@@ -220,10 +216,11 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                     Interrupt::Resume => {}
                 },
                 () = self.pipeline.front_settled() => {}
-                read = self.stream.read_buf(&mut self.input), if may_read => match read {
+                read = next_input(&mut self.stream, may_read.then_some(&mut self.input), self.probe) => match read {
                     Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
-                        return self.end_without_memory(NO_MEMORY).await;
+                        return self.end_without_memory(UNREAD).await;
                     }
+                    Err(_) if !may_read => return self.end_deserted().await,
                     Err(_) if halt == Halt::Gathering || all_started && !self.pipeline.is_empty() => {
                         self.note_broken();
                         self.is_all_read = true;
@@ -239,12 +236,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                         signals.push(users_changed(users).right_future());
                     }
                 },
-                Some(()) = OptionFuture::from(stall) => {
-                    return self.end_without_memory(&self.memory.cut(STALLED.to_owned())).await;
-                }
-                event = self.memory.next_event(if is_idle { lacking } else { 0 }) => match event {
-                    Silence::Granted if halt == Halt::NoMemory => *self.protocol.unreserved() = 0,
-                    Silence::Granted => self.grow_input(self.room(halt, self.protocol.wanted(&self.input))),
+                event = self.memory.next_event(need) => match event {
+                    Silence::Granted => {}
                     Silence::Refused(refusal) => return self.end_without_memory(&refusal).await,
                     Silence::Rest => self.release(),
                     Silence::TooLong if may_read && is_idle && !self.protocol.is_listening() => {
@@ -267,72 +260,6 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         if let Some(bytes) = &mut self.refusable_bytes {
             *bytes = bytes.saturating_sub(count);
         }
-    }
-
-    /// Weighs the connection, and makes room for the next read if it `wants_input`. Returns the weight for
-    /// which the next read or the next requests have to wait.
-    ///
-    /// # Errors
-    /// The text for a client whose request can never have its memory.
-    #[inline]
-    fn reserve(&mut self, halt: Halt, wants_input: bool) -> Result<u64, String> {
-        if !self.memory.hold(self.bytes()) {
-            return Err(NO_MEMORY.to_owned());
-        }
-        let wanted = self.protocol.wanted(&self.input);
-        if self.pipeline.is_empty() && self.input.is_empty() && self.memory.must_save() {
-            self.release();
-        }
-        let room = if wants_input { self.room(halt, wanted) } else { 0 };
-        let growth = (self.input.len() + room).saturating_sub(self.input.capacity());
-        self.memory.weigh(self.weight());
-        if wanted > LONG_REQUEST_BYTES && self.pipeline.is_empty() {
-            let whole = WRITTEN_COPIES * (self.input.len() + wanted) as u64;
-            self.memory.refusal_of(whole.saturating_sub(self.input_weight(0))).map_or(Ok(()), Err)?;
-        }
-        if halt == Halt::NoMemory {
-            return Ok(*self.protocol.unreserved());
-        }
-        let more = self.input_weight(growth) - self.input_weight(0);
-        if growth > 0 && !self.memory.try_add(more) {
-            return Ok(more);
-        }
-        self.grow_input(room);
-        Ok(0)
-    }
-
-    /// Returns the free bytes that the input should have for the next read.
-    fn room(&self, halt: Halt, wanted: usize) -> usize {
-        let free = self.input.capacity() - self.input.len();
-        // Growing ahead would double the buffers of all pipelines that wait, or copy a long request.
-        let is_long = self.input.len() > LONG_REQUEST_BYTES;
-        if free > 0 && (halt == Halt::Gathering || is_long && wanted <= free) {
-            return 0;
-        }
-        let room = self.memory.room(self.input.len(), wanted);
-        if is_long { room.max(self.input.len() / GROWTH_PARTS) } else { room }
-    }
-
-    /// Makes room for the next read. The buffer of a long request gets no more than is granted.
-    #[inline]
-    fn grow_input(&mut self, room: usize) {
-        let bytes = self.input.len() + room;
-        if bytes > self.input.capacity().max(LONG_REQUEST_BYTES) {
-            let read = std::mem::replace(&mut self.input, BytesMut::with_capacity(bytes));
-            self.input.extend_from_slice(&read);
-        }
-        self.input.reserve(room);
-    }
-
-    /// Returns the weight of the input after it has grown. A long request has all its copies from the start,
-    /// so that it never waits while it holds much.
-    fn input_weight(&self, growth: usize) -> u64 {
-        let bytes = self.input.capacity() + growth;
-        bytes as u64 * if bytes > LONG_REQUEST_BYTES && !self.input.is_empty() { WRITTEN_COPIES } else { 1 }
-    }
-
-    fn weight(&self) -> u64 {
-        self.input_weight(0) + self.protocol.weight(&self.pipeline) + self.pipeline.output.capacity() as u64
     }
 
     /// Ends the wait of a request if the connection has to end. After the end of the input, or a stop of the
@@ -375,11 +302,6 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
 
     /// Writes the output, and confirms the popped elements in it unless the client has not taken them.
     async fn deliver(&mut self) -> io::Result<()> {
-        if self.pipeline.has_long_reply() && !self.memory.hold(self.bytes()) {
-            self.pipeline.replace_long_reply(format!("-ERR {NO_MEMORY}"));
-            self.write_output().await?;
-            return Err(io::ErrorKind::OutOfMemory.into());
-        }
         match self.write_output().await {
             // Popped elements return only when their connection ends.
             Err(error) if has_client_left(&error) && !self.protocol.has_popped() => {
@@ -406,6 +328,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         let until = self.stream.discard();
         self.input = BytesMut::new();
         self.protocol.refuse(why, &mut self.pipeline);
+        self.protocol.hang_up(Departure::Dismissed);
+        self.release();
+        self.memory.hold(self.held_bytes());
         let held = self.protocol.bytes(&self.pipeline) + OUT_BYTES_MAX;
         loop {
             self.encode_settled();
@@ -419,18 +344,24 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         }
     }
 
-    /// Returns the bytes of the connection in memory: its input, its requests in flight, its output.
-    fn bytes(&self) -> usize {
-        self.input.capacity() + self.protocol.bytes(&self.pipeline) + self.pipeline.output_bytes()
+    /// Ends a connection whose client has left while the node is short of memory, so that its requests do not
+    /// begin. The client may have repeated them, or undone them, on another connection.
+    async fn end_deserted(&mut self) -> io::Result<()> {
+        self.note_side(self.side());
+        if self.pipeline.is_empty() { self.end_without_memory(DESERTED).await } else { Ok(()) }
     }
 
-    /// Frees the unused buffers of an idle connection.
-    fn release(&mut self) {
-        if self.input.is_empty() {
-            self.input = BytesMut::new();
+    /// Runs the next request to its end.
+    async fn run_alone(&mut self) {
+        self.depth.note(0, false);
+        if self.protocol.is_blocked(Halt::Alone) {
+            self.rest();
         }
-        self.protocol.release();
-        self.pipeline.release();
+        let presence = self.protocol.presence().clone();
+        let probe = self.probe;
+        let stream = &mut self.stream.stream;
+        let run = self.protocol.run_alone(&mut self.pipeline);
+        presence.watch(run, move || probe(stream) != Side::Open).await;
     }
 
     /// Starts the requests that may start, and encodes the complete replies. `before`: the last halt.
@@ -452,8 +383,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.pipeline.is_background = self.protocol.is_background();
         let mut halt = self.start_requests();
         if halt == Halt::Alone {
-            self.depth.note(0, false);
-            self.protocol.run_alone(&mut self.pipeline).await;
+            self.run_alone().await;
             halt = Halt::GoOn;
         }
         let waiting = self.pipeline.len();
@@ -499,8 +429,15 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             if !self.protocol.parse(&mut self.input, &mut self.pipeline) {
                 return Halt::OutOfInput;
             }
-            if *self.protocol.unreserved() > 0 && !self.reserve_parsed(unparsed) {
-                return Halt::NoMemory;
+            if *self.protocol.unreserved() > 0 {
+                if self.has_left_meanwhile() {
+                    self.stream.discard();
+                    self.protocol.refuse(DESERTED, &mut self.pipeline);
+                    break;
+                }
+                if !self.reserve_parsed(unparsed) {
+                    return Halt::NoMemory;
+                }
             }
             // Requests sent after the user was deleted may have been read before `users` changed.
             if self.protocol.has_ended() {
@@ -516,21 +453,6 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             }
         }
         Halt::OutOfInput
-    }
-
-    /// Reserves the memory of the requests that were parsed last, from so many bytes of input.
-    #[inline]
-    fn reserve_parsed(&mut self, unparsed: usize) -> bool {
-        if unparsed > LONG_REQUEST_BYTES && self.input.len() < unparsed / 2 {
-            // The rest would keep the whole buffer alive.
-            self.input = BytesMut::from(&self.input[..]);
-            let weight = self.weight();
-            self.memory.keep_for_next(weight);
-        }
-        let unreserved = self.protocol.unreserved();
-        let fits = self.memory.try_add(*unreserved);
-        *unreserved = if fits { 0 } else { *unreserved };
-        fits
     }
 
     /// Encodes the complete replies to the output, oldest first, up to the first incomplete one.
@@ -553,71 +475,28 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         }
         self.pipeline.record(count, since);
     }
+}
 
-    async fn write_output(&mut self) -> io::Result<()> {
-        let answered = self.pipeline.record_answered();
-        let len = self.pipeline.output_len();
-        if len == 0 {
-            return Ok(());
+/// Reads input. Without a buffer for it, waits until the client has left while the node is short of memory,
+/// and then fails. Cancel safe.
+async fn next_input<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut ReadAhead<S>,
+    input: Option<&mut BytesMut>,
+    probe: fn(&S) -> Side,
+) -> io::Result<usize> {
+    if let Some(input) = input {
+        return stream.read_buf(input).await;
+    }
+    loop {
+        tokio::time::sleep(Presence::LOOK_PAUSE).await;
+        if stream.pool().has_waiters() && probe(&stream.stream) != Side::Open {
+            return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        if self.is_broken {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
-        let batched = self.batched.as_ref().filter(|_| len <= BATCHED_BYTES_MAX);
-        if len > BATCHED_BYTES_MAX {
-            self.threads.turn_of_long_output().await;
-        } else if answered > 1 && batched.is_none() {
-            // A write to a client that sleeps costs as much as several commands. So the pipelines that are
-            // ready run first, and their replies leave in a row, while the client stays awake.
-            after_ready_tasks().await;
-        }
-        self.pipeline.tally.bytes_out += len as u64;
-        self.pipeline.hand_over_counts();
-        if let Some(socket) = batched {
-            self.pipeline.output = socket.send(std::mem::take(&mut self.pipeline.output)).await;
-            if self.pipeline.output_len() == 0 {
-                self.pipeline.clear_output();
-                return Ok(());
-            }
-        }
-        self.stream.is_allowed = self.protocol.is_admitted();
-        let has_more = !self.pipeline.is_empty();
-        if len > BATCHED_BYTES_MAX {
-            self.memory.weigh_at_least(self.weight());
-        }
-        let (parts, settled) = self.pipeline.output_parts();
-        let (user, killed) = (self.protocol.user(), self.protocol.killed());
-        // CLIENT KILL also ends a client that does not read its replies, and no flush waits for it.
-        let stalled = async move {
-            let left = user.leave_at_hold(settled).then(|()| std::future::pending::<()>());
-            select(pin!(killed), pin!(left)).await;
-        };
-        tokio::select! {
-            biased;
-            written = self.memory.send(&mut self.stream, parts, has_more) => written?,
-            () = stalled => return Err(io::ErrorKind::ConnectionAborted.into()),
-        }
-        self.pipeline.clear_output();
-        Ok(())
     }
 }
 
 fn has_client_left(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
-}
-
-/// Lets the tasks run that are ready now. Unlike `yield_now`, it does not wait for those that the runtime's
-/// next poll of the sockets wakes.
-async fn after_ready_tasks() {
-    let mut has_waited = false;
-    poll_fn(|cx| {
-        if std::mem::replace(&mut has_waited, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// An event that concerns all connections.

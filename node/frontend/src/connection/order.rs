@@ -27,7 +27,7 @@ pub(crate) const SLICE_BYTES_MAX: usize = 1 << 20;
 /// Part of the pool that the values of one piece may fill. A larger piece is halved.
 const READ_PARTS: u64 = 32;
 /// Bytes of input up to which a connection reads on while its commands wait in their order.
-const GATHERED_BYTES_MAX: usize = 32 << 10;
+pub(super) const GATHERED_BYTES_MAX: usize = 32 << 10;
 
 /// The order of a connection's commands.
 #[derive(Debug, Default)]

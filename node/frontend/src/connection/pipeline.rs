@@ -26,6 +26,8 @@ pub(crate) const OUT_BYTES_MAX: usize = 256 * 1024;
 pub(crate) const LARGE_BYTES: usize = 64 * 1024;
 /// Memory of a reply from which on it is encoded on another thread, and written in pieces.
 pub(crate) const LONG_REPLY_BYTES: usize = 2 << 20;
+/// Memory of a complete reply that waits, beside its request and its answer.
+pub(crate) const SETTLED_BYTES: u64 = 256;
 /// Capacity to which the output buffer shrinks after a write.
 const OUT_BYTES_KEPT: usize = 64 * 1024;
 
@@ -36,6 +38,9 @@ pub(crate) trait PendingReply {
 
     /// Polls until every answer that the reply needs has arrived.
     fn poll_settled(&mut self, cx: &mut Context<'_>) -> Poll<()>;
+
+    /// Returns the memory of the reply once it is complete. An answer above `uncounted` has its own grant.
+    fn settled_bytes(&self, uncounted: u64) -> u64;
 }
 
 /// A reply that waits for its turn.
@@ -108,6 +113,11 @@ impl<R: PendingReply> Pipeline<R> {
         self.pending.iter().map(|pending| &pending.reply)
     }
 
+    /// Returns whether all pending replies are complete.
+    pub(crate) fn is_settled(&mut self) -> bool {
+        self.pending.iter_mut().all(|pending| pending.reply.is_settled())
+    }
+
     /// Returns the newest pending reply.
     pub(crate) fn newest(&self) -> Option<&R> {
         self.pending.back().map(|pending| &pending.reply)
@@ -148,18 +158,8 @@ impl<R: PendingReply> Pipeline<R> {
         if reply.len() < LONG_REPLY_BYTES {
             self.output.extend_from_slice(&reply)
         } else {
-            self.push_large(pool.attach(Share::Work, reply.into()), b"")
+            self.push_large(pool.attach(Share::Clients, reply.into()), b"")
         }
-    }
-
-    /// Returns whether the output ends with a long reply.
-    pub(crate) fn has_long_reply(&self) -> bool {
-        self.large.as_ref().is_some_and(|(_, after)| after.is_empty())
-    }
-
-    /// Replaces that reply by an error.
-    pub(crate) fn replace_long_reply(&mut self, error: String) {
-        self.large = Some((error.into(), b"\r\n"));
     }
 
     /// Lets the reply that was removed last wait again.

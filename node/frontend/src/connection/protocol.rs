@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use caskade_base::databases::DirectoryUser;
+use caskade_data::Presence;
 
 use super::pipeline::{Pending, PendingReply, Pipeline};
 use crate::clients::departure::Departure;
@@ -200,9 +201,28 @@ pub(crate) trait ClientProtocol: Send + Sized + 'static {
     /// large answers count by themselves.
     fn weight(&self, pipeline: &Pipeline<Self::Reply>) -> u64;
 
-    /// Returns the weight of the requests that were parsed last, until the caller has reserved it and sets it
-    /// to 0. [`Self::weight`] lacks them until then.
+    /// Returns the weight of the requests that are parsed and have not started.
+    fn parsed_weight(&self) -> u64;
+
+    /// Returns that weight until the caller has reserved it and sets it to 0. Until then these requests count
+    /// in [`Self::held_bytes`], and not in [`Self::weight`].
     fn unreserved(&mut self) -> &mut u64;
+
+    /// Returns the memory of the requests that may not run yet, without the input.
+    fn held_bytes(&self) -> u64;
+
+    /// Returns whether such requests wait for further ones of their client.
+    fn is_in_transaction(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the client has chosen to wait, in a request that has started or is about to run alone.
+    fn is_blocked(&self, _halt: Halt) -> bool {
+        false
+    }
+
+    /// Returns the mark by which requests that wait learn that the client has left.
+    fn presence(&self) -> &Presence;
 
     /// Returns the bytes of complete replies that wait behind another one.
     fn waiting_bytes(&self, pipeline: &Pipeline<Self::Reply>) -> usize;

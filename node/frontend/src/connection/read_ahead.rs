@@ -3,7 +3,7 @@
 //! Many clients send a whole pipeline before they read. If the node stopped reading because its output is
 //! full, each side would wait for the other. So while a write stalls, the stream puts the input aside.
 //!
-//! Invariants: input keeps its order, and counts in the pool and in `client_buffer_bytes`. At their limits a
+//! Invariants: input keeps its order, and counts in the clients' part of the pool. At its limit a
 //! client that reads slowly only waits. One that reads nothing loses its further input, and the next read
 //! fails with [`io::ErrorKind::OutOfMemory`]. The stream then discards input, so that the client can finish
 //! sending and read the error: a socket that closes with unread input resets the connection.
@@ -13,16 +13,14 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_base::pool::{Grant, Share};
+use caskade_base::pool::{Grant, Pool, SMALL_BYTES, Share};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
-use super::connection_memory::SMALL_BYTES;
 use crate::limits::ClientLimits;
 use crate::stats::{Cut, Stats};
 
@@ -37,19 +35,15 @@ const DISCARD_MAX: Duration = Duration::from_secs(5);
 const CHUNK_BYTES: usize = 16 * 1024;
 /// Memory of a chunk beside its bytes.
 const OVERHEAD_BYTES: u64 = 96;
-/// One in so many bytes of the limit of memory is left to the requests that are being executed.
-const LEFT_SHARE: u64 = 16;
 
 /// A stream, and the input that was put aside.
 pub(crate) struct ReadAhead<S> {
     pub(crate) stream: S,
-    limits: Arc<ClientLimits>,
     stats: Arc<Stats>,
     /// Whether input may be put aside: a client that has not logged in gets no memory for it.
     pub(crate) is_allowed: bool,
     chunks: VecDeque<Bytes>,
-    /// Memory of the chunks, as it is counted in the limits.
-    bytes: u64,
+    /// Memory of the chunks.
     grant: Grant,
     /// Whether the newest chunk exceeded the limit of memory, and no input was taken since.
     is_full: bool,
@@ -65,12 +59,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ReadAhead<S> {
     pub(crate) fn new(stream: S, limits: &Arc<ClientLimits>, stats: &Arc<Stats>) -> Self {
         Self {
             stream,
-            limits: Arc::clone(limits),
             stats: Arc::clone(stats),
             is_allowed: false,
             chunks: VecDeque::new(),
-            bytes: 0,
-            grant: limits.pool.grant(Share::Requests),
+            grant: limits.pool.grant(Share::Clients),
             is_full: false,
             end: None,
             stall: None,
@@ -80,12 +72,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ReadAhead<S> {
 
     /// Returns the bytes of memory that the input takes which was put aside.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes as usize
+        self.grant.bytes() as usize
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        self.grant.pool()
     }
 
     /// Drops the input that was put aside, and all further input. Returns the time at which that ends.
     pub(crate) fn discard(&mut self) -> Instant {
-        self.limits.buffer_bytes.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
         self.chunks = VecDeque::new();
         self.grant.set(0);
         *self.discards_until.get_or_insert_with(|| Instant::now() + DISCARD_MAX)
@@ -128,12 +123,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ReadAhead<S> {
     /// Keeps a chunk. It is read before the limit is checked, so that a client which sends nothing is never
     /// given up for the memory of others.
     fn put_aside(&mut self, chunk: &[u8]) {
-        let bytes = chunk.len() as u64 + OVERHEAD_BYTES;
-        let all = self.limits.buffer_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let most = self.limits.buffer_bytes_max - self.limits.buffer_bytes_max / LEFT_SHARE;
-        self.bytes += bytes;
-        self.is_full = (all > most || !self.grant.try_set(self.bytes)) && self.bytes > SMALL_BYTES;
-        self.grant.set(self.bytes);
+        self.grant.set(self.grant.bytes() + chunk.len() as u64 + OVERHEAD_BYTES);
+        self.is_full = !self.pool().may_clients_grow() && self.grant.bytes() > SMALL_BYTES;
         self.chunks.push_back(Bytes::copy_from_slice(chunk));
     }
 
@@ -198,9 +189,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ReadAhead<S> {
         if this.chunks.is_empty() {
             this.chunks = VecDeque::new();
         }
-        (this.bytes, this.is_full) = (this.bytes - freed, false);
-        this.grant.set(this.bytes);
-        this.limits.buffer_bytes.fetch_sub(freed, Ordering::Relaxed);
+        this.is_full = false;
+        this.grant.set(this.grant.bytes() - freed);
         Poll::Ready(Ok(()))
     }
 }
@@ -234,12 +224,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ReadAhead<S> {
     }
 }
 
-impl<S> Drop for ReadAhead<S> {
-    fn drop(&mut self) {
-        self.limits.buffer_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
@@ -251,7 +235,8 @@ mod tests {
     const REPLIES: [u8; 4096] = [7; 4096];
 
     fn connect() -> (ReadAhead<DuplexStream>, DuplexStream) {
-        let limits = Arc::new(ClientLimits { buffer_bytes_max: LIMIT as u64, ..ClientLimits::default() });
+        let limits = Arc::new(ClientLimits::default());
+        limits.pool.limit_clients(LIMIT as u64);
         let (here, client) = tokio::io::duplex(1024);
         let mut node = ReadAhead::new(here, &limits, &Arc::default());
         node.is_allowed = true;
@@ -271,7 +256,7 @@ mod tests {
         let mut input = Vec::new();
         node.read_to_end(&mut input).await.unwrap();
         assert!(input == requests(bytes));
-        assert_eq!((node.bytes(), node.limits.buffer_bytes()), (0, 0));
+        assert_eq!((node.bytes(), node.pool().granted_to(Share::Clients)), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
@@ -279,7 +264,7 @@ mod tests {
         let (mut node, client) = connect();
         tokio::spawn(send_then_read(client, LIMIT / 2));
         node.write_all(&REPLIES).await.unwrap();
-        assert!(node.limits.buffer_bytes() > LIMIT as u64 / 2 - 1024);
+        assert!(node.pool().granted_to(Share::Clients) > LIMIT as u64 / 2 - 1024);
         assert_input(&mut node, LIMIT / 2).await;
     }
 
@@ -290,7 +275,7 @@ mod tests {
         node.write_all(&REPLIES).await.unwrap();
         client.await.unwrap();
         assert_eq!(node.read_u8().await.unwrap_err().kind(), io::ErrorKind::OutOfMemory);
-        assert_eq!((node.limits.buffer_bytes(), node.stats.snapshot().cut_for_memory), (0, 1));
+        assert_eq!((node.pool().granted_to(Share::Clients), node.stats.snapshot().cut_for_memory), (0, 1));
     }
 
     #[tokio::test(start_paused = true)]
@@ -305,7 +290,7 @@ mod tests {
             }
         });
         node.write_all(&REPLIES).await.unwrap();
-        assert!((LIMIT / 2..LIMIT).contains(&node.bytes()), "{}", node.bytes());
+        assert!((LIMIT..LIMIT + 2 * CHUNK_BYTES).contains(&node.bytes()), "{}", node.bytes());
         assert_input(&mut node, 3 * LIMIT).await;
     }
 
@@ -326,6 +311,6 @@ mod tests {
         node.is_allowed = false;
         tokio::spawn(send_then_read(client, LIMIT / 2));
         assert!(timeout(10 * STALL_MAX, node.write_all(&REPLIES)).await.is_err());
-        assert_eq!(node.limits.buffer_bytes(), 0);
+        assert_eq!(node.pool().granted_to(Share::Clients), 0);
     }
 }

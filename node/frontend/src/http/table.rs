@@ -186,7 +186,7 @@ pub(super) static METRICS: &[Metric] = metrics! {
 
     "connected_clients", "Open client connections", Gauge |f| count(f.clients.connections);
     "max_clients", "Client connections that the node accepts at one time", Gauge |f| count(f.clients_max);
-    "client_buffers" / "bytes", "Requests and replies of clients in memory", Gauge |f| count(f.buffer_bytes);
+    "client_buffers" / "bytes", "Unfinished requests and unsent replies of clients", Gauge |f| count(f.buffer_bytes);
     "connections_accepted", "Client connections accepted", Counter |f| count(f.clients.connections_total);
     "connections_rejected", "Client connections rejected: too many, protected mode, failed TLS handshake",
         Counters |f| by("reason", [
@@ -245,7 +245,7 @@ pub(super) static METRICS: &[Metric] = metrics! {
         Gauge |f| count(f.node.row.pressure.memory_used_bytes);
     "memory_index" / "bytes", "Estimated memory of the index of the keys",
         Gauge |f| count(f.node.row.memory_uses.unwrap_or_default().index_bytes);
-    "memory_pool" / "bytes", "Memory for requests: all that the limit leaves; 0: no limit",
+    "memory_pool" / "bytes", "Memory for requests: all that the limit leaves",
         Gauge |f| count(f.node.row.memory_uses.unwrap_or_default().pool_bytes);
     "memory_requests" / "bytes", "Part of that memory which requests have reserved",
         Gauge |f| count(f.node.row.memory_uses.unwrap_or_default().requests_bytes);

@@ -106,6 +106,17 @@ impl PendingReply for Waiting {
             Self::Line(_) | Self::End => Poll::Ready(()),
         }
     }
+
+    fn settled_bytes(&self, uncounted: u64) -> u64 {
+        match self {
+            Self::One(started) => {
+                let answer = Some(started.ticket.bytes() as u64).filter(|bytes| *bytes <= uncounted);
+                started.weight / caskade_base::pool::WRITTEN_COPIES + answer.unwrap_or(0)
+            }
+            Self::Line(line) => line.len() as u64,
+            Self::End => 0,
+        }
+    }
 }
 
 impl ClientProtocol for Memcached {
@@ -349,8 +360,25 @@ impl ClientProtocol for Memcached {
             + if self.unreserved == 0 { self.next_weight() } else { 0 }
     }
 
+    fn parsed_weight(&self) -> u64 {
+        self.next_weight()
+    }
+
     fn unreserved(&mut self) -> &mut u64 {
         &mut self.unreserved
+    }
+
+    fn held_bytes(&self) -> u64 {
+        let next = match &self.next {
+            Some(Request::One(operation, _)) if self.unreserved > 0 => bytes_of(operation),
+            Some(Request::Fetch(fetch)) if self.unreserved > 0 => fetch.keys.bytes(),
+            _ => 0,
+        };
+        (next + self.fetch.as_ref().map_or(0, |fetch| fetch.keys.bytes())) as u64
+    }
+
+    fn presence(&self) -> &caskade_data::Presence {
+        self.sequence.order.slice.presence()
     }
 
     fn waiting_bytes(&self, pipeline: &Pipeline) -> usize {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use caskade_base::channels::Subscriber;
+use caskade_base::pool::weight_of;
 use caskade_data::Monitor;
 use parking_lot::Mutex;
 
@@ -62,6 +63,18 @@ pub(super) struct Queue {
     pub(super) arguments: usize,
     /// Whether a command could not be queued: EXEC then discards the transaction.
     pub(super) spoiled: bool,
+}
+
+impl Queue {
+    /// Returns the memory that it has now.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        (self.bytes + self.commands.capacity() * size_of::<(&Command, OwnedArgs)>()) as u64
+    }
+
+    /// Returns the memory that its execution needs.
+    pub(super) fn weight(&self) -> u64 {
+        weight_of(self.commands.len(), self.arguments, self.bytes)
+    }
 }
 
 /// State of a connection's client.

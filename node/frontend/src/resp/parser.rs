@@ -127,6 +127,11 @@ impl Batch {
         self.next + 1 < self.ends.len()
     }
 
+    /// Returns whether one of the next commands has this name.
+    pub(super) fn has_command(&self, name: &[u8]) -> bool {
+        self.upcoming(self.ends.len()).any(|args| args.get(0).eq_ignore_ascii_case(name))
+    }
+
     /// Returns whether all commands were taken.
     pub(super) fn is_done(&self) -> bool {
         self.next >= self.ends.len()

@@ -13,15 +13,14 @@ use bytes::{Bytes, BytesMut};
 use caskade_base::channels::Subscriber;
 use caskade_base::databases::DirectoryUser;
 use caskade_base::exchange::Ticket;
-use caskade_base::pool::weight_of;
-use caskade_data::{Delivery, InFlight};
+use caskade_data::{Delivery, InFlight, Presence};
 use caskade_engine::replicated::PREFETCH_GROUP;
 use smallvec::SmallVec;
 use tokio::sync::watch;
 
 use self::counting::{asked, ended};
 use super::caching::Seen;
-use super::client::{Client, Fate};
+use super::client::{Client, Fate, Queue};
 use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::Encoder;
 use super::interrupts::{arrived, overrun, sighted};
@@ -66,6 +65,8 @@ pub(super) struct Resp {
     batch: Batch,
     /// See [`ClientProtocol::unreserved`].
     unreserved: u64,
+    /// Whether the batch has the EXEC of a transaction that was open before it.
+    ends_transaction: bool,
     pause: PauseCheck,
     /// Set on a connection beyond the limit on clients: only an operator may use it.
     operator: Option<Operator>,
@@ -135,6 +136,7 @@ impl ClientProtocol for Resp {
             user,
             batch: Batch::default(),
             unreserved: 0,
+            ends_transaction: false,
             latest: None,
             deliveries: Vec::new(),
             has_yielded: false,
@@ -215,7 +217,8 @@ impl ClientProtocol for Resp {
         }
         self.parser.trust(self.is_admitted());
         let parsed = self.parser.parse(input, &mut self.batch);
-        self.unreserved = self.batch.weight();
+        self.ends_transaction = self.client.queue.is_some() && self.batch.has_command(b"exec");
+        self.unreserved = self.parsed_weight();
         if let Err(error) = parsed {
             if !self.batch.is_done() {
                 // The commands before the error run first. The parser returns the error again at the next
@@ -323,6 +326,7 @@ impl ClientProtocol for Resp {
         };
         let (muted, seen) = (self.client.mute(command), self.client.seen.take());
         let asked = asked(&mut pipeline.tally, self.client.fate, command, args, key);
+        let bytes = args.bytes_all();
         self.batch.advance();
         while let Ok(Reply::Then(found_out)) = handled {
             let go_on = found_out.await;
@@ -352,7 +356,7 @@ impl ClientProtocol for Resp {
             }
             handled => {
                 self.client.order.in_flight = InFlight::Closed;
-                let from = Asked { bytes: 0, claims: 0, muted, command: asked, seen };
+                let from = Asked { bytes, claims: 0, muted, command: asked, seen };
                 let asked = self.take_reply(handled, begin, Vec::new(), from, pipeline);
                 let rejected = self.client.fate == Fate::Rejected;
                 let ended = if rejected { Ended::Rejected } else { ended(pipeline, errors) };
@@ -456,6 +460,9 @@ impl ClientProtocol for Resp {
         let mut to = Encoder::new(&mut bytes, self.client.protocol);
         write_error(text.as_bytes(), &mut to, &mut pipeline.tally);
         add_written(pipeline, &bytes, 0);
+        // Its memory must not wait for a client that reads slowly.
+        self.client.queue = None;
+        self.batch = Batch::default();
         pipeline.closing = true;
     }
 
@@ -466,28 +473,45 @@ impl ClientProtocol for Resp {
     }
 
     fn bytes(&self, pipeline: &Pipeline) -> usize {
-        let messages = self.client.subscriber.as_ref().map_or(0, Subscriber::waiting_bytes);
-        messages
-            + self.batch.bytes()
+        self.batch.bytes()
             + self.parser.bytes()
+            + self.client.queue.as_ref().map_or(0, Queue::memory_bytes) as usize
             + pipeline.replies().map(Waiting::bytes).sum::<usize>()
     }
 
     fn weight(&self, pipeline: &Pipeline) -> u64 {
-        let queued =
-            self.client.queue.as_ref().map_or(0, |it| weight_of(it.commands.len(), it.arguments, it.bytes));
-        let parsed = if self.unreserved == 0 { self.batch.weight() } else { 0 };
+        let parsed = if self.unreserved == 0 { self.parsed_weight() } else { 0 };
         // An EXEC in a slice has the weight of its queue.
         let sliced = if pipeline.is_empty() { 0 } else { self.client.order.queued_weight };
-        queued
-            + parsed
-            + sliced
-            + self.parser.bytes() as u64
-            + pipeline.replies().map(Waiting::weight).sum::<u64>()
+        parsed + sliced + pipeline.replies().map(Waiting::weight).sum::<u64>()
+    }
+
+    fn parsed_weight(&self) -> u64 {
+        self.batch.weight()
+            + self.client.queue.as_ref().filter(|_| self.may_execute()).map_or(0, Queue::weight)
     }
 
     fn unreserved(&mut self) -> &mut u64 {
         &mut self.unreserved
+    }
+
+    fn held_bytes(&self) -> u64 {
+        let parsed = if self.unreserved == 0 { 0 } else { self.batch.bytes() };
+        let queue = self.client.queue.as_ref().filter(|_| self.unreserved > 0 || !self.may_execute());
+        (parsed + self.parser.bytes()) as u64 + queue.map_or(0, Queue::memory_bytes)
+    }
+
+    fn is_in_transaction(&self) -> bool {
+        self.client.queue.is_some()
+    }
+
+    fn is_blocked(&self, halt: Halt) -> bool {
+        self.client.blocked.is_some()
+            || halt == Halt::Alone && self.latest.is_some_and(|next| matches!(next.name, "wait" | "waitaof"))
+    }
+
+    fn presence(&self) -> &Presence {
+        self.client.order.slice.presence()
     }
 
     fn waiting_bytes(&self, pipeline: &Pipeline) -> usize {
@@ -522,6 +546,11 @@ impl ClientProtocol for Resp {
 }
 
 impl Resp {
+    /// Returns whether the open transaction may be executed without further input.
+    fn may_execute(&self) -> bool {
+        self.ends_transaction && !self.batch.is_done()
+    }
+
     #[inline]
     fn push_invalid(&self, pipeline: &mut Pipeline) {
         if self.client.registered.inbox.has_some() && !pipeline.is_output_full() {
@@ -644,6 +673,7 @@ impl Resp {
     fn write_large(&self, value: Bytes, pipeline: &mut Pipeline) {
         count_read(true, &mut pipeline.tally);
         Encoder::new(&mut pipeline.output, self.client.protocol).begin_bulk(value.len());
+        self.server.front_end.limits.pool.forgo_encoding(&value);
         pipeline.push_large(value, b"\r\n");
     }
 }

@@ -29,6 +29,8 @@ use crate::stats::Tally;
 
 /// Longest value that Redis keeps within its object.
 const EMBEDDED_BYTES_MAX: usize = 44;
+/// Upper bound of the bytes around a value in a reply.
+const FRAME_BYTES: usize = 16;
 /// Integers below this are shared by all keys of a Redis.
 const SHARED_INTEGERS: i64 = 10_000;
 
@@ -509,6 +511,11 @@ pub(super) fn encode_many(
 ) {
     let (begin, answers) = (to.out.len(), of_steps(answers));
     if let Gather::Values(_) = gather {
+        // A buffer that grows by doubling would need more than the answers have reserved.
+        to.out.reserve(
+            answers.iter().flatten().map(|outcome| outcome.bytes() + FRAME_BYTES).sum::<usize>()
+                + FRAME_BYTES,
+        );
         to.array(answers.len());
     }
     let (mut count, mut values) = (0, Vec::new());

@@ -609,30 +609,20 @@ async fn reply_over_the_limit_is_refused() {
 
 #[tokio::test]
 async fn large_requests_have_a_bound_together_and_small_ones_are_served_beside_them() {
-    let limits = ClientLimits { buffer_bytes_max: 3 << 20, ..limits() };
+    let limits = limits();
+    limits.pool.limit_clients(3 << 20);
     let (mut first, addr, _stop) = serve(limits).await;
     let (whole, begin) = set_and_its_begin("a", 1 << 20);
-    let mut open = Vec::new();
-    let mut output = String::new();
-    // Buffers grow by doubling: each holds from one MiB to two.
-    while output.is_empty() && open.len() < 10 {
+    let mut stalled = futures::stream::FuturesUnordered::from_iter((0..4).map(|_| async {
         let mut stream = TcpStream::connect(addr).await.unwrap();
         stream.write_all(begin.as_bytes()).await.unwrap();
-        ask(&mut first, "PING\r\n", "+PONG\r\n").await;
-        // A rejected connection gets the error and closes; the others wait for the rest of their value.
-        let read = tokio::time::timeout(Duration::from_millis(500), stream.read_to_string(&mut output));
-        match read.await {
-            // A socket closed with unread bytes sends a reset, which may overtake the error.
-            Ok(Ok(_) | Err(_)) => break,
-            Err(_) => open.push(stream),
-        }
-    }
-    assert!((1..4).contains(&open.len()), "{}", open.len());
-    assert!(output.is_empty() || output.starts_with("-ERR out of memory"), "{output}");
-    // The connections that were not rejected are served to the end, and free the memory.
-    for mut stream in open {
-        ask(&mut stream, "v\r\nPING\r\n", "+OK\r\n+PONG\r\n").await;
-    }
+        let mut output = String::new();
+        stream.read_to_string(&mut output).await.unwrap();
+        output
+    }));
+    let output = futures::StreamExt::next(&mut stalled).await.unwrap();
+    assert!(output.starts_with("-ERR out of memory: other clients need"), "{output}");
+    ask(&mut first, "PING\r\n", "+PONG\r\n").await;
     ask(&mut first, &whole, "+OK\r\n").await;
 }
 

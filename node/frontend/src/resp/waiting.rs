@@ -16,7 +16,9 @@ use super::caching::Seen;
 use super::encoder::{Encoder, Protocol};
 use super::reply::{Gather, Later, Shape, abandoned_task, encode_many, encode_one};
 use super::state::ServerState;
-use crate::connection::pipeline::{LONG_REPLY_BYTES, PendingReply, answer_of, poll_settled, settle};
+use crate::connection::pipeline::{
+    LONG_REPLY_BYTES, PendingReply, SETTLED_BYTES, answer_of, poll_settled, settle,
+};
 use crate::stats::Tally;
 
 /// A command as the statistics and the slow log see it.
@@ -61,7 +63,7 @@ type Kept = (Later, Option<Grant>);
 
 fn kept(reply: Later, pool: &Arc<Pool>) -> Kept {
     let bytes = reply.0.len() as u64;
-    (reply, (bytes > pool.uncounted()).then(|| pool.count(Share::Work, bytes)))
+    (reply, (bytes > pool.uncounted()).then(|| pool.count(Share::Clients, bytes)))
 }
 
 impl Waiting {
@@ -115,6 +117,12 @@ impl PendingReply for Waiting {
 
     fn poll_settled(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.what.poll_settled(cx)
+    }
+
+    fn settled_bytes(&self, uncounted: u64) -> u64 {
+        let reply = (self.bytes() - self.args_bytes) as u64;
+        let is_counted = reply > uncounted && !matches!(self.what, What::Encoded(_));
+        SETTLED_BYTES + self.args_bytes as u64 + if is_counted { 0 } else { reply }
     }
 }
 

@@ -10,6 +10,7 @@ mod crowds;
 mod feed;
 mod history;
 mod lone_writes;
+mod paces;
 mod pipelines;
 mod recoveries;
 mod replication;
@@ -22,6 +23,7 @@ mod two_disks;
 mod weak_sync;
 
 use caskade_base::mutation::Mutation;
+use caskade_base::pool::bugs::PoolBug;
 use caskade_cluster::state::bugs::ClusterBug;
 use caskade_data::DataBug;
 use caskade_frontend::bugs::FrontEndBug;
@@ -76,6 +78,11 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::SettlesCopiesApart => replication::two_followers_have_different_strays,
     DataBug::AbandonedLockStays => requests::transaction_gives_up_behind_a_lock,
     FrontEndBug::RunsUnreadBehindFailure => pipelines::write_fails_before_unread_commands,
+    FrontEndBug::UploadsHaveTheirWeight => paces::steady_upload_meets_a_bystander,
+    FrontEndBug::UnreadRequestsKeepWeight => paces::pipelines_are_not_read,
+    FrontEndBug::RunsForLeftClient => paces::client_leaves_while_its_write_waits_for_memory,
+    PoolBug::SmallHoldersStay => paces::many_clients_stop_within_small_requests,
+    PoolBug::GrowersHaveNoTurn => paces::long_transactions_arrive_at_once,
     DataBug::HotKeysSplitQueues => crowds::pipelines_of_all_nodes_share_their_locks_and_votes,
     DataBug::CrowdScattersOnSlowLinks => crowds::crowd_forms_on_slow_links,
     DataBug::BacklogLosesCrowd => crowds::backlog_has_one_slow_group,

@@ -20,7 +20,7 @@ use crate::resp::pipelines::Pipelines;
 use crate::resp::steps::Stepped;
 use crate::resp::tracking::Caches;
 use crate::resp::votes::Ambush;
-use crate::resp::{counts, deliveries, full, moves, sentinels, sharing, strangers};
+use crate::resp::{counts, deliveries, full, moves, paces, sentinels, sharing, strangers};
 use crate::schedule::{Schedule, draw};
 use crate::world::{Shape, World};
 
@@ -32,7 +32,7 @@ const UPGRADE_EVERY: u64 = 12;
 /// Returns whether a profile is one of this module.
 pub(super) fn has_scene(profile: Profile) -> bool {
     use Profile::{
-        AtOnce, Bursts, Counts, Deliveries, Full, Moves, Order, Sentinels, Sharing, Steps, Strangers,
+        AtOnce, Bursts, Counts, Deliveries, Full, Moves, Order, Paces, Sentinels, Sharing, Steps, Strangers,
         Tracking, Votes,
     };
     matches!(
@@ -50,6 +50,7 @@ pub(super) fn has_scene(profile: Profile) -> bool {
             | Tracking
             | Moves
             | AtOnce
+            | Paces
     )
 }
 
@@ -63,6 +64,7 @@ fn nodes_of(seed: u64, profile: Profile) -> usize {
         | Profile::Deliveries
         | Profile::Tracking
         | Profile::AtOnce
+        | Profile::Paces
         | Profile::Moves => 3,
         Profile::Sentinels => 3 + (seed % 2) as usize,
         _ if seed % 3 == 1 => 1,
@@ -122,6 +124,7 @@ pub(super) async fn simulate(seed: u64, mut rng: StdRng, profile: Profile) -> Re
             Profile::Sharing => then_heal(&world, sharing::play(&world, seed, &mut rng)).await?,
             Profile::Sentinels => then_heal(&world, sentinels::play(&world, seed, &mut rng)).await?,
             Profile::Deliveries => then_heal(&world, deliveries::play(&world, seed, &mut rng)).await?,
+            Profile::Paces => then_heal(&world, paces::play(&world, &mut rng)).await?,
             Profile::Moves => then_heal(&world, moves::play(&world, seed, &mut rng)).await?,
             Profile::Full => (full::check(&world, seed, &mut rng).await?, 1),
             Profile::Votes => ambush(&world, seed, &mut rng).await?,

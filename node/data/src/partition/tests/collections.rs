@@ -94,7 +94,7 @@ impl Surroundings for Store {
         true
     }
 
-    fn check_in_flight(&self, _: &Action) -> Result<(), Failure> {
+    fn check_in_flight(&self) -> Result<(), Failure> {
         Ok(())
     }
 

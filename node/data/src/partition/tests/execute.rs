@@ -57,7 +57,7 @@ impl Surroundings for Map {
         !self.lost_lease.get()
     }
 
-    fn check_in_flight(&self, _: &Action) -> Result<(), Failure> {
+    fn check_in_flight(&self) -> Result<(), Failure> {
         Ok(())
     }
 

@@ -55,7 +55,6 @@ impl Pair {
             request_timeout_ms: 10_000,
             pending_max: 8192,
             waiting_max: 8192,
-            in_flight_bytes_max: 512 << 20,
             value_bytes_max,
             ..limits()
         };

@@ -361,7 +361,7 @@ impl Attempt<'_> {
         let mut receivers = receivers.into_iter();
         for (done, count) in results.iter_mut().flatten().zip(counts) {
             done.outcomes.extend(outcomes.by_ref().take(count));
-            done.outcomes.iter_mut().flatten().for_each(|outcome| self.driver.shared().pool.keep(outcome));
+            self.driver.shared().pool.keep_all(done.outcomes.iter_mut().flatten());
             let counted = done.messages.drain(..).zip(receivers.by_ref());
             done.receivers.extend(counted.filter_map(|((_, is_part), count)| is_part.then_some(count)));
         }

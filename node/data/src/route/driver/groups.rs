@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::handle::Driver;
-use super::work::{Ended, Part, Piece, Presence, Work};
+use super::work::{Ended, Part, Piece, Work};
 use super::workspace::Abort;
 use crate::partition::DataBug;
 use crate::route::commit::committer::Committer;
@@ -33,6 +33,7 @@ use crate::route::commit::crowd::{Gathering, HotKeys};
 use crate::route::commit::gate::guard_of;
 use crate::route::commit::hold::Hold;
 use crate::route::commit::ordered::Ordered;
+use crate::route::presence::Presence;
 use crate::route::way::Placement as _;
 
 /// Upper bounds of the parts, and of the bytes of the steps, up to which a group takes further members.
@@ -42,6 +43,8 @@ const GROUP_BYTES_MAX: u64 = 512 << 10;
 const ORDERED_MAX: usize = 3;
 /// Longest wait in a queue after which the work of a client that has closed its connection still begins.
 const DESERTED_WAIT_MAX: Duration = Duration::from_secs(2);
+pub(super) const DESERTED: &str = "this client has closed its connection while the node was overloaded; \
+    nothing was done; keep the connection open until the replies arrive";
 /// Factor of the patience after which a group counts as slow.
 const SLOW_PATIENCES: u32 = 2;
 /// Waits in vain after which a member leaves the crowd, which it probably keeps waiting.
@@ -117,9 +120,12 @@ impl Member {
             && !DataBug::CrowdScattersOnSlowLinks.is_planted()
     }
 
-    fn is_deserted(&self) -> bool {
+    pub(super) fn has_left(&self) -> bool {
         self.work.presence.as_ref().is_some_and(Presence::has_ended)
-            && self.since.elapsed() > DESERTED_WAIT_MAX
+    }
+
+    fn is_deserted(&self) -> bool {
+        self.has_left() && self.since.elapsed() > DESERTED_WAIT_MAX
     }
 }
 
@@ -304,14 +310,12 @@ impl Group {
     /// clients. Returns whether there were any. `was_short_of_permits`: that shows the overload. Otherwise a
     /// member must have missed a turn, because a single slow group, as in a failover, is no overload.
     pub(super) fn dismiss_deserted(&mut self, was_short_of_permits: bool) -> bool {
-        let why = "this client has closed its connection while the node was overloaded; nothing was done; \
-                   keep the connection open until the replies arrive";
         let turn = self.turn;
         let deserted = self.take_if(|member| {
             (was_short_of_permits || turn > member.turns_before + 1) && member.is_deserted()
         });
         let has_any = !deserted.is_empty();
-        deserted.into_iter().for_each(|member| member.end(Err(Failure::Refused(why.to_owned()).into())));
+        deserted.into_iter().for_each(|member| member.end(Err(Failure::Refused(DESERTED.to_owned()).into())));
         has_any
     }
 

@@ -25,5 +25,5 @@ mod workspace;
 pub use handle::Driver;
 pub(crate) use plain::request_path;
 pub(super) use work::Piece;
-pub use work::{Body, Done, Output, Part, Presence, Work};
+pub use work::{Body, Done, Output, Part, Work};
 pub use workspace::{Abort, SharedWorkspace, Workspace};

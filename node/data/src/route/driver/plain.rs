@@ -4,7 +4,6 @@
 use std::sync::{Arc, Weak};
 
 use caskade_base::exchange::{AnswerSender, Ticket, abandoned};
-use caskade_base::pool::Arrival;
 use caskade_kv::{Action, ActionError, Answer, Failure, Operation, Outcome, Step, Transaction};
 use futures::future::BoxFuture;
 
@@ -19,6 +18,7 @@ use crate::route::commit::committer::Committer;
 use crate::route::commit::ordered::Fate;
 use crate::route::commit::permits::is_short;
 use crate::route::forward::router::Router;
+use crate::route::presence::Origin;
 use crate::shared::{Waiting, full};
 use crate::subscribers::batch::sent;
 
@@ -129,41 +129,46 @@ pub(super) fn outcomes_of(outcome: Outcome) -> Result<Option<Outcomes>, Failure>
 pub(crate) fn request_path(cells: &Arc<Cells>, healer: &Arc<Healer>) -> Arc<Committer> {
     Arc::new_cyclic(|committer: &Weak<Committer>| {
         let committer = Weak::clone(committer);
-        Committer::new(Router::new(cells, healer, move |transaction, arrival| {
+        Committer::new(Router::new(cells, healer, move |transaction, origin| {
             committer
                 .upgrade()
-                .map_or_else(|| Ticket::Ready(Err(abandoned())), |it| begin(&it, transaction, arrival))
+                .map_or_else(|| Ticket::Ready(Err(abandoned())), |it| begin(&it, transaction, origin))
         }))
     })
 }
 
-/// Counts a transaction without its bytes. The buffers of clients bound those of a queue, which would
-/// otherwise leave no room for the writes at its own head.
+/// Counts a transaction without its bytes, which are no pending writes yet.
 fn begin_queueing(committer: &Committer) -> Option<Waiting> {
     committer.shared.in_flight.begin_waiting(0)
 }
 
-fn begin(committer: &Arc<Committer>, transaction: Transaction, arrival: Arrival) -> Ticket {
+fn begin(committer: &Arc<Committer>, transaction: Transaction, origin: Origin) -> Ticket {
     let Some(waiting) = begin_queueing(committer) else {
         return Ticket::Ready(Err(full()));
     };
     let (sender, answer) = AnswerSender::new();
     let driver = Driver::of(committer);
     committer.shared.host.spawn(async move {
-        let result = execute(&driver, transaction, arrival).await;
+        let presence = origin.presence.clone();
+        let result = presence.watch(execute(&driver, transaction, origin), || sender.is_closed()).await;
         drop(waiting);
         sender.send(result);
     });
     Ticket::Waiting { answer, ordered: false }
 }
 
-async fn execute(driver: &Driver, transaction: Transaction, arrival: Arrival) -> Answer {
+async fn execute(driver: &Driver, transaction: Transaction, origin: Origin) -> Answer {
     check_size(&transaction)?;
     let Transaction { watched, steps } = transaction;
     let shows_versions =
         !watched.is_empty() || steps.iter().any(|step| matches!(step, Step::One(_)) && !step.is_call());
-    let work =
-        Work { watched, shows_versions, arrival, ..Work::of(steps.into_iter().map(Part::Step).collect()) };
+    let work = Work {
+        watched,
+        shows_versions,
+        arrival: origin.arrival,
+        presence: Some(origin.presence),
+        ..Work::of(steps.into_iter().map(Part::Step).collect())
+    };
     match driver.execute_locked(work).await {
         Ok(done) => Ok(Outcome::Transaction(done.map(|done| done.outcomes))),
         Err(Abort::Failed(failure)) => Err(failure),

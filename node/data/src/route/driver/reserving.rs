@@ -8,9 +8,10 @@ use caskade_kv::Failure;
 use tokio::time::Instant;
 
 use super::attempt::{Attempt, Halt};
-use super::groups::Group;
+use super::groups::{DESERTED, Group, Member};
 use super::inputs::KEY_BYTES;
 use crate::route::commit::hold::Hold;
+use crate::route::presence::Presence;
 
 /// Memory of an attempt without keys.
 const ATTEMPT_BYTES: u64 = 8 << 10;
@@ -55,6 +56,9 @@ impl Attempt<'_> {
         let arrival = self.group.members.iter().map(|member| member.work.arrival).min();
         let reserved = meter.reserve(arrival.unwrap_or_default(), bytes).await;
         *self.deadline += began.elapsed();
+        if began.elapsed() >= Presence::LOOK_PAUSE && self.group.members.iter().all(Member::has_left) {
+            return Err(Failure::Refused(DESERTED.to_owned()).into());
+        }
         reserved.map_err(|shortage| shortage.failure(bytes).into())
     }
 }

@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use caskade_base::channels::Message;
@@ -13,6 +12,7 @@ use smallvec::SmallVec;
 
 use super::workspace::{Abort, SharedWorkspace};
 use crate::route::commit::ordered::Ordered;
+use crate::route::presence::Presence;
 
 /// The result of a body, of a type that its caller knows.
 pub type Output = Box<dyn Any + Send>;
@@ -57,21 +57,6 @@ impl Part {
             Self::Body(body) => body.keys().iter().collect(),
             Self::Flush(_) | Self::Message(_) => SmallVec::new(),
         }
-    }
-}
-
-/// Shows whether a client has closed its connection. Clones share that state.
-#[derive(Clone, Debug, Default)]
-pub struct Presence(Arc<AtomicBool>);
-
-impl Presence {
-    /// Notes that the client has.
-    pub fn end(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn has_ended(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
     }
 }
 

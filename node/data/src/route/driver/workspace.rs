@@ -242,7 +242,7 @@ impl Workspace {
     /// Returns the grant of a large reply that outlasts the transaction.
     pub fn count_reply(&self, bytes: usize) -> Option<Grant> {
         let pool = &self.inputs.driver.shared().pool;
-        (bytes as u64 > pool.uncounted()).then(|| pool.count(Share::Work, bytes as u64))
+        (bytes as u64 > pool.uncounted()).then(|| pool.count(Share::Clients, bytes as u64))
     }
 
     /// Keeps a step for the primary, if that has to repeat it.

@@ -12,6 +12,7 @@ use super::forwards::Receive;
 use super::router::Router;
 use super::runs::Receiver;
 use crate::partition::only_outcome;
+use crate::route::presence::{Origin, Presence};
 use crate::route::shape::as_transaction;
 
 /// Bytes of commands on collections above which no primary is asked first.
@@ -19,7 +20,7 @@ const ASKED_BYTES_MAX: u64 = 16 << 20;
 
 impl Receiver {
     /// Returns the place of its operation among those that wait for memory.
-    pub(super) fn arrival(&self) -> Arrival {
+    fn arrival(&self) -> Arrival {
         match self {
             Self::Client(sender) => sender.arrival,
             Self::InLane(in_lane) => in_lane.receiver.arrival(),
@@ -34,18 +35,24 @@ impl Router {
         transaction.has_calls() && transaction.bytes() > ASKED_BYTES_MAX
     }
 
-    pub(super) async fn execute_long(self: &Arc<Self>, operation: Operation, arrival: Arrival) -> Answer {
+    pub(super) async fn execute_long(self: &Arc<Self>, operation: Operation, receiver: &Receiver) -> Answer {
         // The driver cannot tell when an absent key was removed.
         if let Action::Stamp { .. } = operation.action {
             return Err(Failure::long());
         }
         let is_step = operation.action.is_of_one_key();
-        let outcome = (self.escalate)(as_transaction(operation), arrival).wait().await?;
+        let presence = Presence::default();
+        let origin = Origin { arrival: receiver.arrival(), presence: presence.clone() };
+        let ticket = (self.escalate)(as_transaction(operation), origin);
+        let outcome = presence.watch(ticket.wait(), || receiver.is_deserted()).await?;
         if is_step { only_outcome(outcome) } else { Ok(outcome) }
     }
 
     pub(super) fn start_long(self: &Arc<Self>, operation: Operation, receiver: Receiver) {
-        let (router, arrival) = (Arc::clone(self), receiver.arrival());
-        self.shared.host.spawn(async move { receiver.send(router.execute_long(operation, arrival).await) });
+        let router = Arc::clone(self);
+        self.shared.host.spawn(async move {
+            let answer = router.execute_long(operation, &receiver).await;
+            receiver.send(answer);
+        });
     }
 }

@@ -70,7 +70,7 @@ fn results_of(answer: Result<Bytes, CallError>, pool: &Arc<Pool>) -> Vec<Option<
     let body = answer.ok().filter(|body| has_room_for(pool, body));
     let decoded = body.map(|body| wire::decode::<Answer, MESSAGE_BYTES_MAX>(&body));
     let Some(Ok(Answer::Read(mut results))) = decoded else { return Vec::new() };
-    results.iter_mut().flatten().flatten().for_each(|outcome| pool.keep(outcome));
+    pool.keep_all(results.iter_mut().flatten().flatten());
     results
 }
 

@@ -13,7 +13,6 @@ use caskade_base::exchange::{AnswerSender, Ticket};
 use caskade_base::host::blocking;
 use caskade_base::id::{Epoch, NodeId, Partition};
 use caskade_base::mutation::{Mutation, planted};
-use caskade_base::pool::Arrival;
 use caskade_cluster::net::{CallError, Class, Responder, wire};
 use caskade_engine::slots::partition_of;
 use caskade_kv::{Action, Failure, Operation, Outcome, Transaction, is_long};
@@ -35,6 +34,7 @@ use crate::heal::Healer;
 use crate::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::partition::entry_node_can_wait;
 use crate::peers::ask::damaged;
+use crate::route::presence::Origin;
 use crate::route::shape::{as_command, as_transaction};
 use crate::route::way::{Command, Primaries, Way, way_of};
 use crate::shared::{Shared, Waiting, full};
@@ -110,7 +110,7 @@ pub(crate) struct Router {
     parked: Arc<Parked>,
     pub(super) cold: Arc<Cold>,
     /// Starts a transaction that no primary executes: it has several partitions, or is long.
-    pub(super) escalate: Box<dyn Fn(Transaction, Arrival) -> Ticket + Send + Sync>,
+    pub(super) escalate: Box<dyn Fn(Transaction, Origin) -> Ticket + Send + Sync>,
 }
 
 impl Router {
@@ -118,7 +118,7 @@ impl Router {
     pub(crate) fn new(
         cells: &Arc<Cells>,
         healer: &Arc<Healer>,
-        escalate: impl Fn(Transaction, Arrival) -> Ticket + Send + Sync + 'static,
+        escalate: impl Fn(Transaction, Origin) -> Ticket + Send + Sync + 'static,
     ) -> Arc<Self> {
         let shared = Arc::clone(&cells.shared);
         Arc::new_cyclic(|router: &Weak<Self>| Self {
@@ -167,9 +167,7 @@ impl Router {
             (command.partitions[0], way_of(&Command { is_long, ..command }, &**self))
         });
         match way {
-            Way::Locked | Way::ValidatedRead => {
-                (self.escalate)(as_transaction(operation), Arrival::default())
-            }
+            Way::Locked | Way::ValidatedRead => (self.escalate)(as_transaction(operation), Origin::default()),
             Way::KeyQueue if !planted(Mutation::Overtake) => self.submit_in_run(operation.into()),
             Way::Forward(primary) => self.forward(primary, operation),
             Way::KeyQueue if let Some(primary) = self.other_primary(partition) => {
@@ -414,7 +412,7 @@ impl Router {
             let attempt = self.attempt(&mut operation, receiver, deadline).await.of(&mut operation, receiver);
             let (rest_ms, patience_ms) = match attempt {
                 Attempt::Final(result) if is_long(&result) => {
-                    return self.execute_long(operation, receiver.arrival()).await;
+                    return self.execute_long(operation, receiver).await;
                 }
                 Attempt::Final(result) => return result,
                 // The locks end with their primary, and its successor asks the decider.

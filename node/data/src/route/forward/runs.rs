@@ -100,6 +100,16 @@ impl Receiver {
         matches!(self, Self::Client(sender) if sender.is_closed())
     }
 
+    /// Returns whether all clients that it stands for have left.
+    pub(super) fn is_deserted(&self) -> bool {
+        match self {
+            Self::Client(_) | Self::Nobody => self.is_closed(),
+            Self::Run(run) => run.writes.iter().all(|write| write.sender.is_closed()),
+            Self::Batch(receivers) => receivers.iter().all(Self::is_deserted),
+            Self::InLane(in_lane) => in_lane.receiver.is_deserted(),
+        }
+    }
+
     /// Returns whether it stands for the clients of a run, whose writes are counted as waiting.
     pub(super) fn is_run(&self) -> bool {
         match self {

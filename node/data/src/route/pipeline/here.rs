@@ -14,7 +14,8 @@ use caskade_kv::{Operation, Outcome, is_long};
 use super::item::impossible;
 use crate::cells::Reply;
 use crate::cells::execute::Executed;
-use crate::route::driver::{Abort, Body, Driver, Output, Part, Presence, Work};
+use crate::route::driver::{Abort, Body, Driver, Output, Part, Work};
+use crate::route::presence::Presence;
 use crate::route::shape::as_command;
 use crate::route::way::{Command, Kind, Placement as _, starts_here};
 

@@ -19,7 +19,8 @@ use super::reads::Unchecked;
 use super::unpublished::Unpublished;
 use crate::route::commit::committer::Committer;
 use crate::route::commit::permits::is_short;
-use crate::route::driver::{Abort, Done, Part, Piece, Presence, Work};
+use crate::route::driver::{Abort, Done, Part, Piece, Work};
+use crate::route::presence::Presence;
 use crate::route::way::{Kind, Way, next_piece, stops_pipeline};
 
 /// Number of the commands that succeed for each one by which a window grows.

@@ -17,7 +17,8 @@ use super::here::Sequencer;
 use super::item::{Alone, Item, What, as_one, behind_failure, impossible};
 use super::running::{Flow, Running, Tail};
 use super::unpublished::Unpublished;
-use crate::route::driver::{Abort, Body, Done, Output, Part, Presence};
+use crate::route::driver::{Abort, Body, Done, Output, Part};
+use crate::route::presence::Presence;
 use crate::route::way::Kind;
 
 /// The commands on keys that a connection has in flight.

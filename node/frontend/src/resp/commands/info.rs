@@ -129,7 +129,7 @@ fn write_section(section: &str, node: &dyn Node, readings: &Readings, text: &mut
             field("blocked_clients", &readings.blocked);
             write_pause(node.plane(), &mut field);
             field("caskade_client_buffer_bytes", &limits.buffer_bytes());
-            field("caskade_client_buffer_bytes_max", &limits.buffer_bytes_max);
+            field("caskade_client_buffer_bytes_max", &limits.pool.part_of_clients());
         }
         "memory" => write_memory(node, readings, &mut field),
         "persistence" => write_persistence(node, &mut field),

@@ -25,8 +25,6 @@ use crate::resp::encoder::Encoder;
 use crate::resp::reply::{Gather, Refusal, Room, encode_many, is_failure, write_error};
 use crate::resp::state::ServerState;
 
-/// Upper bound of the bytes around a value in a reply.
-const FRAME_BYTES: usize = 16;
 /// Memory of an operation and its answer, beside the weight of its arguments.
 const OPERATION_BYTES: u64 = 224;
 
@@ -98,10 +96,7 @@ pub(super) fn start(context: &Context<'_>, operations: Vec<Operation>, gather: G
         let (answers, (mut out, mut tally)) = (answers.await, Later::default());
         let mut to = Encoder::new(&mut out, protocol);
         match answers {
-            Ok(answers) => {
-                to.out.reserve(answers.iter().flatten().map(|outcome| outcome.bytes() + FRAME_BYTES).sum());
-                encode_many(answers.into_iter(), gather, &mut to, &mut tally);
-            }
+            Ok(answers) => encode_many(answers.into_iter(), gather, &mut to, &mut tally),
             Err(Refusal(text)) => write_error(&text, &mut to, &mut tally),
         }
         drop(memory);

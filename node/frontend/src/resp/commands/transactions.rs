@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use caskade_base::host::Heavy;
-use caskade_base::pool::{Grant, Share, weight_of};
+use caskade_base::pool::{Grant, Share};
 use caskade_commands::spec::flags;
 use caskade_engine::slots::slot_of;
 use caskade_kv::{Failure, STEPS_MAX};
@@ -61,11 +61,12 @@ pub(super) fn queue(context: &mut Context<'_>, command: &'static Command, args: 
         return Err("ERR the transaction has too many commands or bytes; nothing was executed".into());
     }
     // The connection goes on, so that its client sees the error of EXEC. Some room is left for its buffers.
-    let (weight, largest) =
-        (weight_of(queue.commands.len(), queue.arguments, queue.bytes), pool.largest(Share::Requests));
-    if weight > largest - largest / 16 {
-        *queue = Queue { spoiled: true, ..Queue::default() };
-        return Err(Failure::beyond_memory(weight, largest - largest / 16).into());
+    for (needed, share) in [(queue.weight(), Share::Requests), (queue.memory_bytes(), Share::Clients)] {
+        let largest = pool.largest(share) - pool.largest(share) / 16;
+        if needed > largest {
+            *queue = Queue { spoiled: true, ..Queue::default() };
+            return Err(Failure::beyond_memory(needed, largest).into());
+        }
     }
     queue.commands.push((command, owned));
     context.to.status("QUEUED");
@@ -203,7 +204,7 @@ fn prepare(context: &mut Context<'_>) -> Result<Execution, Refusal> {
     }
     if context.client.order.is_pipelined {
         context.client.order.slice_bytes += queue.bytes;
-        context.client.order.queued_weight += weight_of(queue.commands.len(), queue.arguments, queue.bytes);
+        context.client.order.queued_weight += queue.weight();
     }
     let (mut collected, commands) = (Collected::default(), || queue.commands.iter().map(|it| it.0));
     collected.work.shows_versions = commands().any(|command| !command.joins_slices);

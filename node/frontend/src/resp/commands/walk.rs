@@ -9,8 +9,8 @@ use bytes::Bytes;
 use caskade_api::glob;
 use caskade_base::databases::{Namespace, name_of};
 use caskade_base::id::Partition;
-use caskade_base::pool::{Grant, Pool, READ_COPIES, Share};
-use caskade_data::{Listing, Plane, Reach, Workspace};
+use caskade_base::pool::{Grant, Pool, Share};
+use caskade_data::{Listing, Plane, Reach, Workspace, memory_of_keys as memory_of};
 use caskade_kv::collection::Kind;
 use caskade_kv::{CURSOR_MAX, Entry, Failure, ScanPage};
 
@@ -23,16 +23,6 @@ const KEYS_MAX: usize = 1_000_000;
 const WALK_STEP: usize = 1000;
 /// Keys from which RANDOMKEY chooses.
 const SAMPLE_KEYS: usize = 10;
-
-/// Memory of a key in a list and in its reply, beside its text.
-const KEY_BYTES: u64 = 96;
-/// Upper bounds of the memory for a page whose keys are not known yet: in bytes, and as a part of the pool.
-const PAGE_BYTES_MAX: u64 = 4 << 20;
-const PAGE_PARTS: u64 = 16;
-
-fn memory_of(keys: &[Bytes]) -> u64 {
-    keys.iter().map(|key| KEY_BYTES + READ_COPIES * key.len() as u64).sum()
-}
 
 /// Makes a grant last as long as the keys of a page.
 fn keep(mut page: ScanPage, memory: Grant) -> ScanPage {
@@ -62,10 +52,7 @@ impl Walk {
     /// Returns the selected keys among about `limit` ones from a cursor on.
     pub(super) async fn page(self, cursor: u64, limit: usize) -> Result<ScanPage, Refusal> {
         let mut memory = self.pool.grant(Share::Work);
-        let expected = (2 * KEY_BYTES).saturating_mul(limit as u64).min(self.pool.size() / PAGE_PARTS);
-        if expected > self.pool.uncounted() {
-            self.reserve(&mut memory, expected.min(PAGE_BYTES_MAX)).await?;
-        }
+        self.reserve(&mut memory, self.plane.walker().memory_for(limit)).await?;
         let page = self.unreserved_page(cursor, limit).await?;
         memory.set(Some(memory_of(&page.keys)).filter(|bytes| *bytes > self.pool.uncounted()).unwrap_or(0));
         Ok(keep(page, memory))

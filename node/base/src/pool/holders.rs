@@ -1,0 +1,214 @@
+//! The memory that connections hold while the node waits for their clients.
+//!
+//! A client is *slow* if it has moved less than a sixteenth of that memory within [`SLOW_AFTER`]. Work that
+//! waits for memory closes the slow client that has made the least progress. Invariant: no client is closed
+//! for the time in which it has waited for the node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::bugs::PoolBug;
+use super::{Grant, Pool, SMALL_BYTES, Share, Shortage};
+
+/// Time without progress after which a client is slow.
+const SLOW_AFTER: Duration = Duration::from_secs(2);
+/// The same while so many connections hold memory that a small request has no room.
+const SMALL_SLOW_AFTER: Duration = Duration::from_millis(250);
+/// Number of the steps of progress in which a client moves all that it holds.
+const STEPS: u64 = 16;
+
+/// The connections that wait for their clients.
+#[derive(Debug, Default)]
+pub(super) struct Holders {
+    /// By the time of their last progress, and their number.
+    paced: Mutex<BTreeMap<(Instant, u64), Paced>>,
+    numbers: AtomicU64,
+    /// The sum of their bytes.
+    paced_bytes: AtomicU64,
+    /// The sum of the first [`SMALL_BYTES`] of all holders.
+    first_bytes: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Paced {
+    bytes: u64,
+    has_turn: bool,
+    close: Arc<Notify>,
+}
+
+impl Holders {
+    pub(super) fn first_bytes(&self) -> u64 {
+        self.first_bytes.load(Relaxed)
+    }
+}
+
+impl Pool {
+    /// Returns the holder of a new connection.
+    pub fn holder(self: &Arc<Self>) -> Holder {
+        Holder { grant: self.grant(Share::Clients), first_bytes: 0, moved_bytes: 0, waited: Duration::ZERO }
+    }
+
+    /// Returns whether so many connections hold memory that small requests may soon have no room.
+    pub fn has_many_holders(&self) -> bool {
+        self.holders.first_bytes() > self.part_of_clients() / 2
+    }
+
+    /// Returns the memory that waits for clients. Subscribers name the message that they share many times.
+    pub(super) fn paced_bytes(&self) -> u64 {
+        self.holders.paced_bytes.load(Relaxed).min(self.granted_to(Share::Clients))
+    }
+
+    /// Closes the slow client with the least progress, if the slow ones can be what a share waits for. Those
+    /// that hold little come last, unless their number keeps a small request waiting.
+    pub(super) fn close_slowest(&self, waiting: Share, is_small: bool) {
+        let holders = self.holders.paced.lock();
+        let now = Instant::now();
+        let is_urgent = is_small
+            && waiting == Share::Clients
+            && self.holders.first_bytes() + SMALL_BYTES > self.part_of_clients();
+        let patience = if is_urgent { SMALL_SLOW_AFTER } else { SLOW_AFTER };
+        let slow = || holders.iter().take_while(|((since, _), _)| now >= *since + patience).map(|it| it.1);
+        let counted = self.granted_to(Share::Clients) + self.granted_to(Share::Messages);
+        let slowest = if slow().map(|it| it.bytes).sum::<u64>().min(counted) >= self.margin_of_clients() {
+            slow().min_by_key(|it| it.bytes <= SMALL_BYTES && !is_urgent)
+        } else {
+            slow().find(|it| it.has_turn && waiting == Share::Clients)
+        };
+        let is_spared = |it: &&Paced| PoolBug::SmallHoldersStay.is_planted() && it.bytes < 1 << 20;
+        if let Some(slowest) = slowest.filter(|it| !is_spared(it)) {
+            slowest.close.notify_one();
+        }
+    }
+}
+
+/// The memory of one connection that lasts as long as its client likes, and the progress of that client.
+#[derive(Debug)]
+pub struct Holder {
+    grant: Grant,
+    /// Its part of [`Holders::first_bytes`].
+    first_bytes: u64,
+    /// The bytes that the client has sent or read since its last progress, and the time that it took.
+    moved_bytes: u64,
+    waited: Duration,
+}
+
+/// A wait for a client, until it is dropped.
+struct Wait<'a> {
+    holder: &'a mut Holder,
+    place: (Instant, u64),
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        let holders = &self.holder.grant.pool.holders;
+        let bytes = holders.paced.lock().remove(&self.place).map_or(0, |it| it.bytes);
+        holders.paced_bytes.fetch_sub(bytes, Relaxed);
+        self.holder.waited = self.place.0.elapsed();
+    }
+}
+
+impl Holder {
+    /// Returns its size.
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.grant.bytes
+    }
+
+    /// See [`Grant::set`].
+    #[inline]
+    pub fn set(&mut self, bytes: u64) {
+        if bytes != self.grant.bytes {
+            self.note_size(bytes);
+            self.grant.set(bytes);
+        }
+    }
+
+    /// See [`Grant::try_set`].
+    #[inline]
+    #[must_use]
+    pub fn try_set(&mut self, bytes: u64) -> bool {
+        let fits = bytes == self.grant.bytes || self.grant.try_set(bytes);
+        self.note_size(self.grant.bytes);
+        fits
+    }
+
+    /// See [`Grant::wait_for`].
+    ///
+    /// # Errors
+    /// The same. Without the turn it waits on: the request that has the turn gives up first.
+    pub async fn wait_for(&mut self, bytes: u64) -> Result<(), Shortage> {
+        loop {
+            match self.grant.wait_for(bytes).await {
+                Err(Shortage::Stuck) if !self.grant.has_turn => {}
+                waited => {
+                    self.note_size(self.grant.bytes);
+                    return waited;
+                }
+            }
+        }
+    }
+
+    /// Shrinks to this size, because the rest now belongs to requests that run. If that was most of it, they
+    /// keep the turn, so that no further request takes the room of their work.
+    pub fn hand_over(&mut self, bytes: u64, requests: &mut Grant) {
+        if bytes <= self.grant.bytes / 2 && requests.bytes > 0 && !requests.has_turn {
+            requests.has_turn = std::mem::take(&mut self.grant.has_turn);
+        }
+        self.set(bytes.min(self.grant.bytes));
+    }
+
+    /// Gives up the turn, if it has that: its request is complete.
+    #[inline]
+    pub fn end_turn(&mut self) {
+        if self.grant.has_turn {
+            self.grant.end_turn();
+            self.grant.pool.queues[Share::Clients as usize].wake_first();
+        }
+    }
+
+    /// Notes bytes that the client has sent or read.
+    #[inline]
+    pub fn note_moved(&mut self, bytes: usize) {
+        self.moved_bytes += bytes as u64;
+    }
+
+    /// Waits until other work needs the bytes that wait for this client. Cancel safe: the time of all calls
+    /// counts, until the client makes progress.
+    pub async fn until_needed(&mut self, bytes: u64) {
+        if self.moved_bytes * STEPS >= bytes {
+            self.moved_bytes = 0;
+            self.waited = Duration::ZERO;
+        }
+        let holders = &self.grant.pool.holders;
+        let now = Instant::now();
+        let place = (now.checked_sub(self.waited).unwrap_or(now), holders.numbers.fetch_add(1, Relaxed));
+        let close = Arc::new(Notify::new());
+        let paced = Paced { bytes, has_turn: self.grant.has_turn, close: Arc::clone(&close) };
+        holders.paced.lock().insert(place, paced);
+        holders.paced_bytes.fetch_add(bytes, Relaxed);
+        let _wait = Wait { holder: self, place };
+        close.notified().await;
+    }
+
+    #[inline]
+    fn note_size(&mut self, bytes: u64) {
+        let first_bytes = bytes.min(SMALL_BYTES);
+        let change = first_bytes.wrapping_sub(std::mem::replace(&mut self.first_bytes, first_bytes));
+        if change != 0 {
+            self.grant.pool.holders.first_bytes.fetch_add(change, Relaxed);
+        }
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        self.note_size(0);
+    }
+}
