@@ -126,7 +126,7 @@ pub fn main() -> ExitCode {
 
 /// Runs `caskd` as [`main`] does. `--version` prints `version`.
 pub fn main_with_version(version: &'static str) -> ExitCode {
-    let line = arguments::take();
+    let line = ServerArgs::join_switches(arguments::take());
     fit_allocator();
     // Only this user may read the files that the process creates: data files hold the data that ACLs protect.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);

@@ -1,6 +1,7 @@
 //! The flags of `caskd`, made from the table of settings.
 
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
@@ -20,6 +21,27 @@ pub struct ServerArgs {
 }
 
 impl ServerArgs {
+    /// Joins each switch of a command line with a `true` or `false` behind it. Any other word there is a
+    /// subcommand, so `clap` takes the value of a switch only after `=`.
+    pub fn join_switches(line: Vec<OsString>) -> Vec<OsString> {
+        let is_switch = |word: &OsString| {
+            let name = word.to_str().and_then(|word| word.strip_prefix("--"));
+            let mut flags = SETTINGS.iter().zip(NAMES.iter());
+            flags.any(|(setting, known)| name == Some(known) && matches!(setting.shape(), Shape::Switch))
+        };
+        let mut joined: Vec<OsString> = Vec::new();
+        for word in line {
+            match joined.last_mut() {
+                Some(last) if (word == "true" || word == "false") && is_switch(last) => {
+                    last.push("=");
+                    last.push(word);
+                }
+                _ => joined.push(word),
+            }
+        }
+        joined
+    }
+
     /// Returns the texts given for a setting; `None` if its flag was not given.
     pub(super) fn texts(&self, key: &str) -> Option<&[String]> {
         self.texts.get(key).map(Vec::as_slice)

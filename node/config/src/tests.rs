@@ -291,6 +291,15 @@ fn unknown_variable_is_a_warning_with_the_nearest_name() {
 }
 
 #[test]
+fn switch_takes_its_value_also_as_the_next_word() {
+    let line = ["caskd", "--single-master", "true", "--insecure", "false", "--sentinel", "config"];
+    let parsed = Caskd::try_parse_from(ServerArgs::join_switches(line.map(Into::into).into())).unwrap();
+    assert!(matches!(parsed.command, Some(Sub::Config)));
+    let settings = load(&parsed.server, std::iter::empty()).unwrap().settings;
+    assert!(settings.single_master && !settings.insecure && settings.sentinel);
+}
+
+#[test]
 fn flags_may_stand_behind_the_subcommand() {
     let parsed = Caskd::try_parse_from(["caskd", "config", "--weight", "5", "--insecure"]).unwrap();
     assert!(matches!(parsed.command, Some(Sub::Config)));
