@@ -75,7 +75,10 @@ impl Admin {
             status.warnings.push(NO_SECRET_WARNING.into());
         }
         status.warnings.extend(self.damage_warnings(&state));
-        status.warnings.extend(self.pause_warning());
+        status.client_pause = self.pause_text();
+        status
+            .warnings
+            .extend(status.client_pause.as_ref().map(|it| format!("{it}; CLIENT UNPAUSE ends it")));
         for (node, offset_ms) in self.wrong_clocks() {
             status
                 .warnings
@@ -91,12 +94,12 @@ impl Admin {
         status
     }
 
-    fn pause_warning(&self) -> Option<String> {
+    fn pause_text(&self) -> Option<String> {
         let now_ms = self.plane.cluster_ms();
         let pause = self.plane.directory().pause_at(now_ms)?;
         let (held, left_s) =
             (if pause.all { "all commands" } else { "the writes" }, (pause.until_ms - now_ms).div_ceil(1000));
-        Some(format!("CLIENT PAUSE holds {held} of clients for another {left_s} s; CLIENT UNPAUSE ends it"))
+        Some(format!("CLIENT PAUSE holds {held} of clients for another {left_s} s"))
     }
 
     fn shared_flags(&self) -> Vec<String> {

@@ -148,6 +148,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("unbalanced", |of| of.cluster("CASK.RING", "/shares/1/copies", &json!(1000))),
     ("drained", |of| of.status("/members/1/draining", &json!(true))),
     ("waiting-for-data", |of| of.status("/members/1/waiting", &json!(true))),
+    ("clients-paused", |of| of.status("/client_pause", &json!("CLIENT PAUSE holds the writes"))),
     ("plan-paused", |of| of.status("/plan", &json!({ "id": 4, "paused": true }))),
     ("versions-differ", |of| of.row("build", &json!("0.0.9"))),
     ("clock-wrong", |of| of.row("clock_offset_ms", &json!(-3000))),

@@ -72,6 +72,8 @@ pub struct Status {
     /// Cause and remedy, if the asked node has no lease and has met another branch of the topology log, or
     /// waits so that its copied directory begins none.
     pub fork: Option<String>,
+    /// The commands that a CLIENT PAUSE holds, and its remaining time, if there is one.
+    pub client_pause: Option<String>,
     /// Seconds since a counter of trouble last rose on the asked node, by its name in INFO. Counters that
     /// never rose are absent.
     pub counter_ages_s: BTreeMap<String, u64>,

@@ -73,6 +73,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "waiting-for-data" Warning waiting: "run `caskctl plan rebalance --commit` to give it data";
     "plan-paused" Warning plan_paused:
         "continue it with `caskctl plan resume`, or end it with `caskctl plan abort`";
+    "clients-paused" Warning clients_paused: "wait for its end, or run `caskctl call CLIENT UNPAUSE`";
     "versions-differ" Warning versions_differ:
         "finish the upgrade: restart the other nodes with the newest version";
     "clock-wrong" Warning clock_wrong: SET_CLOCK;
@@ -288,6 +289,10 @@ fn unbalanced(of: &Examined) -> Vec<String> {
         format!("{count} partitions have two copies on one machine, so its loss can lose keys")
     }));
     crowded.into_iter().chain(too_many.map(cause)).collect()
+}
+
+fn clients_paused(of: &Examined) -> Vec<String> {
+    sentence(of.status.client_pause.clone())
 }
 
 fn plan_paused(of: &Examined) -> Vec<String> {

@@ -144,6 +144,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("drained", |of| of.status.members[1].draining = true),
     ("waiting-for-data", |of| of.status.members[1].waiting = true),
     ("plan-paused", |of| of.status.plan = Some(PlanStatus { id: 4, paused: true, ..PlanStatus::default() })),
+    ("clients-paused", |of| of.status.client_pause = Some("CLIENT PAUSE holds the writes".into())),
     ("versions-differ", |of| row(of).build = "0.2.0".into()),
     ("clock-wrong", |of| row(of).clock_offset_ms = Some(-3_000)),
     ("crash-loop", |of| row(of).pressure.recent_crashes = 3),
