@@ -1,5 +1,5 @@
 //! SORT as calls. The keys that its patterns name depend on the elements, so the front end first asks for the
-//! [`candidates`]. It then sends the [`whole`] command with those keys, or reads each [`value`] by itself.
+//! [`candidates`]. It then sends the [`whole`] command with those keys. It can read a single [`value`], too.
 //!
 //! Invariant: a call reads only the keys that the front end has passed, which has checked each of them.
 

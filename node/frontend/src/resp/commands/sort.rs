@@ -1,18 +1,16 @@
 //! SORT and SORT_RO. Their patterns name keys of any partition, in the connection's database.
 //!
 //! A first call returns the elements, and a second one does the whole command on the keys that these name.
-//! Both are one transaction. If that exceeds a limit, a SORT by itself reads the keys one by one instead,
-//! after the elements and before the result is stored.
+//! Both are one transaction. A SORT that exceeds its limits is refused.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_base::databases::{Namespace, name_of};
-use caskade_base::host::Heavy;
-use caskade_commands::sort::{self, Lookup, Named, Request, Rights, Values};
-use caskade_data::Abort;
-use caskade_kv::{Action, Answer, Call, Failure, KEYS_MAX, Operation, Outcome, Transaction, beyond_limit};
+use caskade_commands::sort::{self, Named, Request, Rights, Values};
+use caskade_data::{Abort, Workspace};
+use caskade_kv::{Answer, Failure, KEYS_MAX, Outcome, beyond_limit};
 
 use super::auth;
 use super::bodies::{Compute, Computed, encoded, ran};
@@ -20,10 +18,9 @@ use super::command::IN_FLIGHT_MAX;
 use super::context::{Context, Handled, Later, Reply, Within};
 use super::errors::unfitting;
 use crate::access::Asked;
-use crate::connection::order::of_only_step;
 use crate::resp::encoder::Protocol;
 use crate::resp::parser::Args;
-use crate::resp::reply::{Refusal, Room, Shape, encode_one};
+use crate::resp::reply::{Refusal, Shape, encode_one};
 use crate::resp::state::ServerState;
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC | DESC] [ALPHA] [STORE destination]`
@@ -40,11 +37,7 @@ pub(super) fn sort(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let sorting = Arc::new(Sorting { server, namespace, request });
     match context.within {
         Some(within) => within.compute(context, keys, sorting.atomic(is_of_script)),
-        None => {
-            let (host, heavy) = (context.server.host.clone(), Heavy::default());
-            let sorted = sorting.alone(keys, context.to.protocol, heavy.clone());
-            Ok(Reply::Later(Box::pin(async move { heavy.run(&host, sorted).await })))
-        }
+        None => Ok(Reply::Later(Box::pin(sorting.alone(keys, context.to.protocol)))),
     }
 }
 
@@ -81,9 +74,7 @@ fn reply_of(answer: Answer) -> Result<caskade_kv::Reply, Refusal> {
 
 fn check_named(keys: usize) -> Result<(), Failure> {
     if keys > KEYS_MAX {
-        return Err(beyond_limit(&format!(
-            "the patterns of SORT name more than {KEYS_MAX} keys, which works only outside MULTI and scripts"
-        )));
+        return Err(beyond_limit(&format!("the patterns of SORT name more than {KEYS_MAX} keys")));
     }
     Ok(())
 }
@@ -100,23 +91,13 @@ fn elements_of(answer: Answer) -> Result<Vec<Bytes>, Refusal> {
 }
 
 impl Sorting {
-    fn room(&self) -> Room {
-        Room::new(self.server.front_end.limits.message_bytes_max())
-    }
-
-    fn submit(&self, call: Call) -> impl Future<Output = Answer> + use<> {
-        let key = call.keys().next().cloned().unwrap_or_default();
-        let action = Action::Transaction(Transaction::of(self.server.tune(call).into()));
-        let ticket = self.server.plane.submit(Operation { key, action });
-        async move { of_only_step(ticket.wait().await) }
-    }
-
-    /// Returns the keys that the patterns name for these elements.
-    fn named(&self, elements: &[Bytes]) -> Result<Named, Failure> {
+    /// Returns the keys that BY names for the candidates, and GET for the `selected` ones.
+    fn named(&self, candidates: &[Bytes], selected: &[Bytes]) -> Result<Named, Failure> {
+        let weights = candidates.chunks(IN_FLIGHT_MAX).map(|some| self.request.weights(some));
+        let gets = selected.chunks(IN_FLIGHT_MAX).map(|some| self.request.gets(some));
         let mut names = BTreeSet::new();
-        for some in elements.chunks(IN_FLIGHT_MAX) {
-            let lookups = self.request.weights(some).into_iter().chain(self.request.gets(some));
-            names.extend(lookups.map(|lookup| lookup.name));
+        for lookups in weights.chain(gets) {
+            names.extend(lookups.into_iter().map(|lookup| lookup.name));
             check_named(names.len())?;
         }
         let mut named = Named::default();
@@ -127,6 +108,23 @@ impl Sorting {
             }
         }
         Ok(named)
+    }
+
+    /// Returns the keys of the whole command. If those of all candidates are too many, it first reads the
+    /// weights, which costs a further round.
+    fn needed(&self, workspace: &mut Workspace, candidates: &[Bytes]) -> Result<Named, Refusal> {
+        if let Ok(named) = self.named(candidates, candidates) {
+            return Ok(named);
+        }
+        self.named(candidates, &[]).inspect_err(|it| workspace.abort(it.clone().into()))?;
+        let mut weights = Values::new();
+        for lookup in self.request.weights(candidates) {
+            let Ok(key) = self.namespace.stored_key(&lookup.name) else { continue };
+            let weight = text_of(reply_of(workspace.execute(sort::value(&lookup, key).into()))?);
+            weights.extend(weight.map(|weight| (lookup, weight)));
+        }
+        let selected = self.request.sort_by(candidates.to_vec(), &weights)?;
+        Ok(self.named(candidates, &selected).inspect_err(|it| workspace.abort(it.clone().into()))?)
     }
 
     fn shape(&self) -> Shape {
@@ -142,61 +140,21 @@ impl Sorting {
                 check_named(keys as usize).inspect_err(|it| workspace.abort(it.clone().into()))?;
             }
             let candidates = workspace.execute(sort::candidates(&self.request, is_of_script).into());
-            let named =
-                self.named(&elements_of(candidates)?).inspect_err(|it| workspace.abort(it.clone().into()))?;
+            let named = self.needed(workspace, &elements_of(candidates)?)?;
             let whole = self.server.tune(sort::whole(&self.request, is_of_script, named));
             encode_one(workspace.execute(whole.into()), self.shape(), to, tally);
             Ok(())
         }
     }
 
-    async fn alone(self: Arc<Self>, keys: Vec<Bytes>, protocol: Protocol, heavy: Heavy) -> Later {
+    async fn alone(self: Arc<Self>, keys: Vec<Bytes>, protocol: Protocol) -> Later {
         let body = Computed { keys, protocol, compute: Arc::new(Arc::clone(&self).atomic(false)) };
-        let answer = match self.server.sequencer.run_body(Arc::new(body), None).await {
-            Ok(output) => return ran(Ok(output)).0,
-            Err(Abort::Failed(failure)) if failure.is_beyond_limit() => {
-                heavy.leave_thread().await;
-                self.in_steps().await
-            }
-            Err(Abort::Failed(failure)) => Ok(Err(failure)),
-            Err(abort) => Err(abort.into()),
-        };
-        encoded(protocol, |to, tally| answer.map(|answer| encode_one(answer, self.shape(), to, tally)))
-    }
-
-    /// Returns the answer of the last call.
-    ///
-    /// # Errors
-    /// An earlier one has failed, so that nothing has changed.
-    async fn in_steps(&self) -> Result<Answer, Refusal> {
-        let candidates = elements_of(self.submit(sort::candidates(&self.request, false)).await)?;
-        let weights = self.read(self.request.weights(&candidates)).await?;
-        let sorted = self.request.sort_by(candidates, &weights)?;
-        let values = self.read(self.request.gets(&sorted)).await?;
-        let result = self.request.result(sorted, &values);
-        self.room().take(result.iter().flatten().map(Bytes::len).sum())?;
-        Ok(match self.request.destination() {
-            Some(destination) => self.submit(sort::store(destination, result)).await,
-            None => Ok(Outcome::Reply(sort::reply(result))),
-        })
-    }
-
-    /// Reads each value by itself.
-    async fn read(&self, lookups: BTreeSet<Lookup>) -> Result<Values, Refusal> {
-        let (mut lookups, mut values, mut room) = (lookups.into_iter(), Values::new(), self.room());
-        while lookups.len() > 0 {
-            let start = |lookup: Lookup| {
-                let key = self.namespace.stored_key(&lookup.name).ok()?;
-                Some((self.submit(sort::value(&lookup, key)), lookup))
-            };
-            let started: Vec<_> = lookups.by_ref().take(IN_FLIGHT_MAX).filter_map(start).collect();
-            for (answer, lookup) in started {
-                if let Some(value) = text_of(reply_of(answer.await)?) {
-                    room.take(value.len())?;
-                    values.insert(lookup, value);
-                }
-            }
+        match self.server.sequencer.run_body(Arc::new(body), None).await {
+            Err(Abort::Failed(failure)) => encoded(protocol, |to, tally| {
+                encode_one(Err(failure), self.shape(), to, tally);
+                Ok(())
+            }),
+            output => ran(output).0,
         }
-        Ok(values)
     }
 }
