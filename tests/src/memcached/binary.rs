@@ -170,7 +170,7 @@ fn draw(rng: &mut StdRng) -> Option<Packet> {
         63..71 => Packet::of(*DELETES.choose(rng)?, b"", key, b""),
         71..88 => {
             let creates: bool = rng.random();
-            cas *= u64::from(key == COUNTER && !creates);
+            cas *= u64::from(key == COUNTER);
             let delta = [0, 1, 9, u64::MAX].choose(rng)?.to_be_bytes();
             let extras = [&delta[..], &99_u64.to_be_bytes(), &if creates { exptime } else { [0xff; 4] }];
             Packet::of(*COUNTS.choose(rng)?, &extras.concat(), key, b"")

@@ -191,6 +191,13 @@ impl Draw {
             "mg {} T5000",
             "mg {} N5000 v",
             "mg {} N0",
+            "mg {} R7000 T9000",
+            "mg {} T9000 R7000",
+            "mg {} t R30 T9000 v",
+            "mg {} t N5000",
+            "mg {} N5000 t T9000",
+            "mg {} T9000 t N5000 s",
+            "ma {} N0 C1 v",
             "ms {} 1 I C1\r\nx",
             "ms {} 1 I C1 MR F3 T0\r\n5",
             "ms {} 1 I C1 MA\r\nx",
@@ -295,7 +302,6 @@ impl Draw {
 
     fn meta_get(&mut self) -> Step {
         let (key, b) = self.meta_key();
-        // The flag t is always last: t before T is a known difference.
         let mut flags = self.flags(&["v", "k", "f", "c", "s", "q", "O123", "u"]);
         if !b.is_empty() {
             // memcached returns a key that was appended to unencoded, including line ends.
@@ -308,7 +314,8 @@ impl Draw {
         };
         let ttl = self.one(&["", " t"]);
         let touched: &[&'static str] = if touch.is_empty() { &[] } else { &[key] };
-        Step::line(format!("mg {key}{b}{flags}{touch}{ttl}")).about(key).touches(touched)
+        let times = if self.chance(50) { format!("{touch}{ttl}") } else { format!("{ttl}{touch}") };
+        Step::line(format!("mg {key}{b}{flags}{times}")).about(key).touches(touched)
     }
 
     fn meta_set(&mut self) -> Step {
@@ -352,11 +359,12 @@ impl Draw {
         let key = self.one(&KEYS);
         let mode = self.one(&["", " MI", " MD", " M+", " M-"]);
         let delta = self.one(&["", " D2", " D18446744073709551615"]);
-        // As with mg, the flag t is last.
         let (flags, ttl) = (self.flags(&["v", "k", "c", "O1"]), self.one(&["", " t"]));
-        let more = self.one(&["", "", " q", " N0", " N5000 J13", " J5", " T5000", " T0", " N5000 T2592000"]);
+        let more =
+            self.one(&["", " q", " q N0", " N0", " N5000 J13", " J5", " T5000", " T0", " N5000 T2592000"]);
         // memcached loses the new expiry of a number that grows by a digit.
         let delta = if more.contains('T') { " D0" } else { delta };
-        Step::line(format!("ma {key}{flags}{mode}{delta}{more}{ttl}")).about(key)
+        let times = if self.chance(50) { format!("{more}{ttl}") } else { format!("{ttl}{more}") };
+        Step::line(format!("ma {key}{flags}{mode}{delta}{times}")).about(key)
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caskade_kv::{Action, Condition, ExpiryPolicy, Fetch, Fresh, Operation, STALE};
 
 use super::KEY_BYTES_MAX;
-use super::reply::{Echo, MetaReply, Shape};
+use super::reply::{Echo, FirstStep, MetaReply, Shape};
 use super::request::{Line, Mode, Request, Store, StoreReply, if_version, refuse};
 use super::text::{Asked, BAD_FORMAT, ERROR};
 use super::words::{client_flags, expiry, is_key, signed, unsigned, value_len};
@@ -31,11 +31,17 @@ struct Flags {
     value: bool,
     quiet: bool,
     is_unnoted: bool,
-    /// The later one of T and N, which a created counter gets.
+    /// The later one of T and N, which a created key gets.
     last_exptime: i64,
     exptime: Option<i64>,
     vivify: Option<i64>,
     recache: Option<i64>,
+    /// Whether R precedes T, if there is one.
+    is_recache_early: bool,
+    /// Whether t precedes T, if there is one.
+    is_ttl_early: bool,
+    /// The value of `last_exptime` at the place of t.
+    exptime_at_ttl: Option<i64>,
     stale: bool,
     /// Whether `md` keeps the key with an empty value.
     empties: bool,
@@ -65,6 +71,9 @@ impl Flags {
             exptime: None,
             vivify: None,
             recache: None,
+            is_recache_early: false,
+            is_ttl_early: false,
+            exptime_at_ttl: None,
             stale: false,
             empties: false,
             cas: None,
@@ -112,7 +121,10 @@ impl Flags {
             b'q' => self.quiet = true,
             b'T' => self.last_exptime = *self.exptime.insert(time()?),
             b'N' => self.last_exptime = *self.vivify.insert(time()?),
-            b'R' => self.recache = Some(time()?),
+            b'R' => {
+                self.recache = Some(time()?);
+                self.is_recache_early = self.exptime.is_none();
+            }
             b'I' => self.stale = true,
             b'C' => self.cas = Some(number().ok_or(BAD_TOKEN)?),
             b'x' => self.empties = true,
@@ -129,7 +141,11 @@ impl Flags {
             b'c' => self.echoes.push(Echo::Cas),
             b'f' => self.echoes.push(Echo::Flags),
             b's' => self.echoes.push(Echo::Size),
-            b't' => self.echoes.push(Echo::Ttl),
+            b't' => {
+                self.echoes.push(Echo::Ttl);
+                self.is_ttl_early = self.exptime.is_none();
+                self.exptime_at_ttl = Some(self.last_exptime);
+            }
             b'h' => self.echoes.push(Echo::WasRead),
             b'l' => self.echoes.push(Echo::Idle),
             b'u' => self.is_unnoted = true,
@@ -161,7 +177,17 @@ impl Flags {
             marks: false,
             has_token: false,
             echoes,
+            first_step: None,
         }
+    }
+
+    /// Returns the step that must precede the command. `action`: one that the command needs apart from t.
+    fn first_step(&self, action: Option<Action>) -> Option<FirstStep> {
+        let shows_former_ttl = self.is_ttl_early && self.exptime.is_some();
+        let is_replaced = |exptime: &i64| self.vivify.is_some() && *exptime != self.last_exptime;
+        let ttl_of_created = self.exptime_at_ttl.filter(is_replaced).map(expiry);
+        let action = action.or((shows_former_ttl || ttl_of_created.is_some()).then_some(Action::Inspect))?;
+        Some(FirstStep { action, shows_former_ttl, ttl_of_created })
     }
 }
 
@@ -189,16 +215,19 @@ pub(super) fn get(asked: &Asked<'_>) -> Request {
         Ok(flags) => flags,
         Err(error) => return refuse(error),
     };
-    let fetch = Fetch {
+    let mut fetch = Fetch {
         value: flags.value,
         expiry: flags.exptime.map_or(ExpiryPolicy::Keep, expiry),
-        vivify: flags.vivify.map(expiry),
+        vivify: flags.vivify.map(|_| expiry(flags.last_exptime)),
         recache: flags.recache.map(expiry).and_then(|policy| match policy {
             ExpiryPolicy::Until(deadline) => Some(deadline),
             ExpiryPolicy::Clear | ExpiryPolicy::Keep => None,
         }),
     };
-    let reply = MetaReply { marks: true, ..flags.reply(b"Okcfsthl") };
+    let early = fetch.recache.take_if(|_| flags.is_recache_early && flags.exptime.is_some());
+    let win = early.map(|_| Fetch { value: false, expiry: ExpiryPolicy::Keep, vivify: None, recache: early });
+    let first_step = flags.first_step(win.map(Action::Fetch));
+    let reply = MetaReply { marks: true, first_step, ..flags.reply(b"Okcfsthl") };
     let operation = Operation { key: flags.key, action: Action::Fetch(fetch) };
     Request::One(operation, Shape::MetaValue(Box::new(reply)))
 }
@@ -308,7 +337,8 @@ pub(super) fn count(asked: &Asked<'_>) -> Request {
         None => Action::Count { delta, down, fresh },
     };
     let action = if_version(flags.cas.filter(|cas| *cas != 0), action);
-    let reply = flags.reply(b"Okct");
+    let first_step = flags.first_step((flags.quiet && fresh.is_some()).then_some(Action::Inspect));
+    let reply = MetaReply { first_step, ..flags.reply(b"Okct") };
     Request::One(Operation { key: flags.key, action }, Shape::MetaNumber { down, reply: Box::new(reply) })
 }
 

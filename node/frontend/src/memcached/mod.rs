@@ -10,6 +10,7 @@
 //! unlike in memcached, a new expiry alone changes it.
 
 mod binary;
+mod first_step;
 mod form;
 #[cfg(any(test, feature = "internals"))]
 pub mod fuzz;

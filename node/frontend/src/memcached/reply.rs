@@ -8,7 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use caskade_api::advice::MORE_COPIES;
 use caskade_kv::{
-    ActionError, Answer, CLIENT_FLAGS, Entry, Failure, Meta, Outcome, STALE, WIN_SENT, WON, is_head,
+    Action, ActionError, Answer, CLIENT_FLAGS, Entry, ExpiryPolicy, Failure, Meta, Outcome, STALE, WIN_SENT,
+    WON, is_head,
 };
 
 use super::form::{Code, Form, Head};
@@ -67,6 +68,18 @@ pub(super) struct MetaReply {
     /// Whether the cas value of a write is a [token](super::last_reads).
     pub(super) has_token: bool,
     pub(super) echoes: Vec<Echo>,
+    pub(super) first_step: Option<FirstStep>,
+}
+
+/// The step before the action of a meta command, and the use of its outcome.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct FirstStep {
+    /// It answers [`Outcome::Meta`], and may win the value.
+    pub(super) action: Action,
+    /// Whether `t` shows the former expiry of a present key.
+    pub(super) shows_former_ttl: bool,
+    /// The expiry that `t` shows for a created key, if the key gets another one.
+    pub(super) ttl_of_created: Option<ExpiryPolicy>,
 }
 
 /// A flag that the reply returns under the same letter.
@@ -79,6 +92,8 @@ pub(super) enum Echo {
     Flags,
     Size,
     Ttl,
+    /// The seconds that were left at the place of the flag `t`; `None`: the key had no expiry.
+    EarlierTtl(Option<u64>),
     /// Whether the record was read before.
     WasRead,
     /// The seconds since then.
@@ -93,7 +108,7 @@ impl Echo {
             Self::Cas => b'c',
             Self::Flags => b'f',
             Self::Size => b's',
-            Self::Ttl => b't',
+            Self::Ttl | Self::EarlierTtl(_) => b't',
             Self::WasRead => b'h',
             Self::Idle => b'l',
         }
@@ -358,7 +373,9 @@ impl Writer<'_> {
                 (Echo::Flags, Some(meta)) => self.flag(b'f', meta.user_flags & CLIENT_FLAGS),
                 (Echo::Size, Some(meta)) => self.flag(b's', meta.value_len.into()),
                 (Echo::Ttl, Some(meta)) if meta.expiry_ms == 0 => self.out.extend_from_slice(b" t-1"),
-                (Echo::Ttl, Some(meta)) => self.flag(b't', seconds_left(meta)),
+                (Echo::Ttl, Some(meta)) => self.flag(b't', seconds_left(meta.expiry_ms, meta.now_ms)),
+                (Echo::EarlierTtl(None), Some(_)) => self.out.extend_from_slice(b" t-1"),
+                (Echo::EarlierTtl(Some(seconds)), Some(_)) => self.flag(b't', *seconds),
                 (Echo::WasRead, Some(_)) => self.flag(b'h', idle_s.is_some().into()),
                 (Echo::Idle, Some(_)) => self.flag(b'l', idle_s.unwrap_or(0)),
                 (_, None) => {}
@@ -407,7 +424,7 @@ impl Writer<'_> {
         self.out.extend_from_slice(b" exp=");
         match meta.expiry_ms {
             0 => self.out.extend_from_slice(b"-1"),
-            _ => self.digits(seconds_left(&meta)),
+            _ => self.digits(seconds_left(meta.expiry_ms, meta.now_ms)),
         }
         self.out.extend_from_slice(b" cas=");
         self.digits(meta.version);
@@ -428,7 +445,8 @@ impl Shape {
         if let Self::Binary(head, _) = self { Form::Binary(*head) } else { Form::Text }
     }
 
-    /// Returns whether the reply may show the version of a record. A quiet write replies only if it fails.
+    /// Returns whether the reply may show the version of a record. A quiet write replies only if it fails,
+    /// or if it creates a counter.
     pub(super) fn shows_version(&self) -> bool {
         match self {
             Self::Value { cas, .. } => *cas,
@@ -436,7 +454,7 @@ impl Shape {
             Self::MetaDeleted(_) => false,
             Self::MetaValue(reply) => reply.echoes.contains(&Echo::Cas),
             Self::MetaStored { reply, .. } | Self::MetaNumber { reply, .. } => {
-                !reply.quiet && reply.echoes.contains(&Echo::Cas)
+                (!reply.quiet || reply.first_step.is_some()) && reply.echoes.contains(&Echo::Cas)
             }
             Self::MetaDebug(_) => true,
             Self::Binary(head, text) => match **text {
@@ -524,8 +542,8 @@ fn meta_of(entry: &Entry, now_ms: u64, correction: caskade_kv::Correction) -> Me
 /// Returns the seconds until the key expires, rounded up as in memcached. An answer with a value has no time
 /// of the primary, so `now_ms` is then this node's estimate. It may lag by some milliseconds, which must not
 /// add a second.
-fn seconds_left(meta: &Meta) -> u64 {
-    let left_ms = meta.expiry_ms.saturating_sub(meta.now_ms);
+pub(super) fn seconds_left(expiry_ms: u64, now_ms: u64) -> u64 {
+    let left_ms = expiry_ms.saturating_sub(now_ms);
     left_ms.saturating_sub(SLACK_MS).div_ceil(1000).max(u64::from(left_ms > 0))
 }
 

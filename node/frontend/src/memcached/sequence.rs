@@ -10,6 +10,7 @@ use caskade_base::pool::weight_of;
 use caskade_data::{InFlight, behind_failure, stops_pipeline};
 use caskade_kv::{Action, Deadline, Entry, Failure, Operation, Outcome, WIN_SENT};
 
+use super::first_step;
 use super::reply::Shape;
 use super::state::ServerState;
 use crate::connection::order::{Order, SLICE_BYTES_MAX, following};
@@ -106,7 +107,7 @@ impl Sequence {
         let is_write = self.orders_as_write(&operation.action);
         let mut recaching = None;
         let operation = match operation.action {
-            _ if is_write => as_write(operation),
+            _ if is_write => first_step::prepend(as_write(operation), &shape),
             Action::Fetch(_) => {
                 let read = Operation { key: operation.key.clone(), action: Action::Read };
                 recaching = Some(Box::new(Recaching::Reads(operation)));
