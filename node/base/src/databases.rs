@@ -99,7 +99,7 @@ pub fn name_of(key: &[u8]) -> &[u8] {
 }
 
 /// A flush that is committed, and whose keys may not all be removed yet.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flush {
     /// Its stored databases; `None`: all.
     pub stored: Option<BTreeSet<Database>>,
@@ -107,6 +107,23 @@ pub struct Flush {
     pub kept: BTreeSet<u64>,
     /// Whether it has taken so long that its hold no longer stops the clients of other databases.
     pub is_long: bool,
+    /// Whether a node has tried in vain to end it. Its clients then wait only for a limited time.
+    #[serde(default)]
+    pub is_stuck: bool,
+    /// Set while its transaction may not have committed. The flush counts only if it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proof: Option<Proof>,
+}
+
+/// A key that shows whether a transaction has committed during a standstill.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proof {
+    /// The stored key.
+    pub key: Vec<u8>,
+    /// Its version before the transaction; 0: it was absent.
+    pub former_version: u64,
+    /// Cluster time at which the last value of the transaction expires; 0: it only removes keys.
+    pub lives_until_ms: u64,
 }
 
 impl Flush {
@@ -135,6 +152,9 @@ pub struct Numbering {
     /// The flush for which the numbering is held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flush: Option<Flush>,
+    /// Cluster time at which database 0 is to be flushed, by memcached's `flush_all` with a delay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flush_due_ms: Option<u64>,
     /// For each number, how often it has got other stored keys.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub changes: BTreeMap<u16, u64>,

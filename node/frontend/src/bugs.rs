@@ -17,5 +17,7 @@ caskade_engine::planted_bugs! {
         UnreadRequestsKeepWeight,
         /// R33: a request that has waited for memory runs although its client has left.
         RunsForLeftClient,
+        /// R34: the hold names the flush of a transaction only after that has committed.
+        FlushFollowsItsTransaction,
     }
 }

@@ -104,7 +104,8 @@ pub enum Action {
     /// Removes the expiry of a present key. Answers [`Outcome::Changed`](super::Outcome::Changed).
     Persist,
     /// Executes the inner action if the key's record has this version (compare-and-set). Else answers
-    /// [`Outcome::Unmet`](super::Outcome::Unmet), or [`Outcome::Absent`](super::Outcome::Absent).
+    /// [`Outcome::Unmet`](super::Outcome::Unmet), or [`Outcome::Absent`](super::Outcome::Absent). As in
+    /// memcached, a count that creates an absent key does so with any version.
     IfVersion(u64, #[serde(deserialize_with = "crate::nesting::bounded")] Box<Action>),
     /// Reads the value and removes the key. Answers [`Outcome::Entry`](super::Outcome::Entry).
     Take,
@@ -215,7 +216,7 @@ pub enum Action {
         expiry: ExpiryPolicy,
     },
     /// Deletes as [`Action::Delete`] does, up to this cluster time. Afterwards it changes nothing, and
-    /// answers [`Outcome::Unmet`](super::Outcome::Unmet). Protocol 7.
+    /// answers [`Outcome::Unmet`](super::Outcome::Unmet). It has no event. Protocol 7.
     DeleteUntil(u64),
 }
 
@@ -258,6 +259,11 @@ impl Action {
             Self::Pages(request) => request.writes(),
             _ => true,
         }
+    }
+
+    /// Returns whether the action is a count that creates an absent key.
+    pub(super) fn creates_counter(&self) -> bool {
+        matches!(self, Self::Count { fresh: Some(_), .. } | Self::CountUntil { fresh: Some(_), .. })
     }
 
     /// Returns whether the action is possible on a key of any type.

@@ -508,8 +508,9 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
             }
         }
         for (key, value) in pairs {
+            let new = self.live(key)?.is_none().then_some(Event::New);
             self.draft.write(key, Effect::Write { value: value.clone(), user_flags: 0, expiry_ms: 0 });
-            self.draft.note(key, [Event::New, Event::Set]);
+            self.draft.note(key, new.into_iter().chain([Event::Set]));
         }
         Ok(Outcome::Changed(true))
     }

@@ -53,9 +53,9 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         Action::Add(delta) => add(*delta, live)?,
         Action::Persist => persist(live),
         Action::IfVersion(version, action) => match live {
-            None => (Effect::Nothing, Outcome::Absent),
+            None if !action.creates_counter() => (Effect::Nothing, Outcome::Absent),
             Some(entry) if entry.version != *version => (Effect::Nothing, Outcome::Unmet),
-            Some(_) => return evaluate(action, current, at),
+            _ => return evaluate(action, current, at),
         },
         Action::Expire(deadline, condition) => expire(at.expiry_ms(*deadline), *condition, live, at),
         Action::Take => (remove(current), Outcome::Entry(live.cloned())),
@@ -318,7 +318,8 @@ pub fn events(action: &Action, live: Option<&Entry>, effect: &Effect) -> impl It
 
 fn named(action: &Action, live: Option<&Entry>, effect: &Effect) -> &'static [Event] {
     match (action, effect) {
-        (_, Effect::Nothing) => &[],
+        // As in Redis, a flush has no events.
+        (_, Effect::Nothing) | (Action::DeleteUntil(_), _) => &[],
         (Action::IfVersion(_, action), _) => named(action, live, effect),
         // The value would expire at once, so it is never visible.
         (Action::Set { .. }, Effect::Remove) => &[Event::Set, Event::Expire, Event::Expired],

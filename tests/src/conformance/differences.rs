@@ -148,7 +148,8 @@ pub const DIFFERENCES: &[Difference] = &[
         commands: &["BLPOP", "BLMOVE", "BZPOPMIN"],
         what: "a client that pushes and then pops can overtake one that is blocked on another node; this \
                holds for all blocking pops",
-        why: "that node pops when it hears of the push",
+        why: "that node pops when it hears of the push; Redis has the same result if the blocking command \
+              arrives later",
         fits: |_| false,
     },
     Difference {
@@ -172,9 +173,8 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["EVAL", "EVALSHA", "FCALL"],
-        what: "KEYS, SCAN and DBSIZE in a script are not atomic with it; FLUSHALL and FLUSHDB are \
-               rejected",
-        why: "a script locks only the keys that it names",
+        what: "FLUSHALL and FLUSHDB in a script are rejected",
+        why: "only MULTI can announce a flush to the other nodes before its commit",
         fits: |_| false,
     },
     Difference {
@@ -334,8 +334,7 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["SORT", "SORT_RO"],
-        what: "patterns may name keys of any slot; more than 1,048,576 such keys are read one by one, and in \
-               transactions and scripts they are rejected",
+        what: "patterns may name keys of any slot; more than 1,048,576 such keys are rejected",
         why: "one transaction has a limited number of keys",
         fits: |exchange| {
             let denied = ["BY", "GET"].map(|name| format!("ERR {name} option of SORT denied in Cluster"));
@@ -366,8 +365,9 @@ pub const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         commands: &["DBSIZE", "KEYS", "RANDOMKEY", "SCAN"],
-        what: "in a transaction or script they lock no keys",
-        why: "the keys are in all partitions, which execute no common transaction",
+        what: "a transaction or script with them may [stop all \
+               clients](clients.md#commands-on-all-keys) for a moment, and fails if a node cannot be stopped",
+        why: "no lock covers the keys that do not exist yet",
         fits: |_| false,
     },
     Difference {

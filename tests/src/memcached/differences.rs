@@ -51,13 +51,6 @@ pub const DIFFERENCES: &[Difference] = &[
               has the new one.",
     },
     Difference {
-        about: "`mg` with R before T",
-        send: &[SET_A, "mg a R200 T5000\r\n"],
-        caskade: "HD",
-        memcached: "HD W",
-        why: "R compares the expiry that the key has after the command, whether R stands before or after T.",
-    },
-    Difference {
         about: "flags h and l (hit before, last access) of `mg`",
         send: &[SET_A, "get a\r\n", "mg a h\r\n"],
         caskade: "HD h0",
@@ -82,13 +75,6 @@ pub const DIFFERENCES: &[Difference] = &[
         why: "The key gets the new expiry. memcached 1.6.18 sets it on the item that it has replaced.",
     },
     Difference {
-        about: "`ma` that creates an absent key (N) with a cas value (C), and such a binary increment",
-        send: &["ma none N0 C5\r\n"],
-        caskade: "NF",
-        memcached: "HD",
-        why: "A cas value names a record that must exist; memcached compares it only if a record exists.",
-    },
-    Difference {
         about: "`ma` on an empty value with another cas value",
         send: &["set a 0 0 0\r\n\r\n", "ma a C5\r\n"],
         caskade: "EX",
@@ -96,25 +82,11 @@ pub const DIFFERENCES: &[Difference] = &[
         why: "The node compares the version before it reads the value.",
     },
     Difference {
-        about: "quiet `ma` that creates a key",
-        send: &["ma none N0 q\r\n"],
-        caskade: "",
-        memcached: "HD",
-        why: "protocol.txt: q suppresses HD.",
-    },
-    Difference {
         about: "`ma` with an opaque that is too long",
         send: &[SET_A, "ma a O123456789012345678901234567890123\r\n", "get a\r\n"],
         caskade: "VALUE a 0 1\r\n5",
         memcached: "VALUE a 0 1\r\n6",
         why: "A rejected command has no effect.",
-    },
-    Difference {
-        about: "`mg` with t before T, `ma` with t before N",
-        send: &[SET_A, "mg a t T5000\r\n"],
-        caskade: "HD t5000",
-        memcached: "HD t",
-        why: "The time left in the answer is that after the command, whether t stands before or after T.",
     },
     Difference {
         about: "flags of more than 32 bits",
@@ -195,7 +167,7 @@ pub const DIFFERENCES: &[Difference] = &[
         send: &[],
         caskade: "works as FLUSHDB: other clients \
                   [wait](what-happens-when.md#a-flush-runs-while-clients-write) until all keys are removed. \
-                  With a delay the node that was asked executes it, if it still runs then",
+                  A delayed one outlasts restarts, and runs late if the cluster is unavailable at its time",
         memcached: "hides all keys at one moment",
         why: "Keys are in many partitions on many nodes.",
     },

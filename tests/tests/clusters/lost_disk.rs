@@ -262,9 +262,15 @@ fn own_minimum_of_one_node_counts_for_a_stop_and_for_a_flush_at_another() {
         ensure!(refused.code == Some(1) && refused.stdout.contains("min_replicas_to_write"), "{refused:?}");
         let mut client = cluster.node(0)?.client().await?;
         let error = client.ask::<()>(&cmd("FLUSHALL")).await.err().context("all keys were removed")?;
-        let left: usize = client.ask(&cmd("DBSIZE")).await?;
-        ensure!(left < 400 && error.to_string().contains("some keys were removed"), "{left}: {error}");
-        Ok(())
+        ensure!(error.to_string().contains("the nodes complete it"), "{error}");
+        let half = client.ask::<usize>(&cmd("DBSIZE")).await;
+        ensure!(half.as_ref().is_err_and(|it| it.to_string().contains("a flush")), "{half:?}");
+        caskctl(cluster, &["node", "drain", &cluster.ids().await?[1], "--wait"]).await?.success()?;
+        eventually("the flush ends", SOON, async || {
+            ensure!(client.ask::<usize>(&cmd("DBSIZE")).await? == 0);
+            Ok(())
+        })
+        .await
     });
 }
 

@@ -165,6 +165,28 @@ fn same_keys_are_seen_by_both_kinds_of_clients() {
 }
 
 #[test]
+fn delayed_flush_outlasts_its_node() {
+    with_cluster(Builder::new(1), LIMIT, async |cluster| {
+        let mut line = Line::connect(&cluster.node(0)?.memcached_addr())?;
+        ensure!(ask(&mut line, "set k 0 0 1\r\nx\r\n")? == "STORED\r\n");
+        ensure!(ask(&mut line, "flush_all 3\r\n")? == "OK\r\n");
+        ensure!(ask(&mut line, "mg k\r\n")? == "HD\r\n");
+        cluster.node_mut(0)?.kill9()?;
+        cluster.node_mut(0)?.restart().await?;
+        let mut line = Line::connect(&cluster.node(0)?.memcached_addr())?;
+        caskade_tests::eventually("the key is removed", Duration::from_secs(30), async || {
+            ensure!(ask(&mut line, "mg k\r\n")? == "EN\r\n");
+            Ok(())
+        })
+        .await?;
+        ensure!(ask(&mut line, "set k 0 0 1\r\nx\r\n")? == "STORED\r\n");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        ensure!(ask(&mut line, "mg k\r\n")? == "HD\r\n", "the flush has run again");
+        Ok(())
+    });
+}
+
+#[test]
 fn pymemcache_works_with_one_node_and_with_three() {
     python_script("pymemcache", "with_pymemcache.py");
 }

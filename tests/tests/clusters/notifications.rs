@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::reference::Reference;
 use caskade_tests::conformance::reply::Reply;
-use caskade_tests::conformance::wire::Wire;
+use caskade_tests::conformance::wire::{Wire, encoded};
 use caskade_tests::{Builder, with_cluster};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -48,6 +48,12 @@ const FORMS: &[&str] = &[
     "BITOP OR K L L",
     "MSET K 5 L 6",
     "MSETNX K 5 L 6",
+    "MSET K 5 L 6 K 7",
+    "MSETNX K 5 K 6",
+    "RESTORE K 0 DUMPED",
+    "RESTORE K 100000 DUMPED REPLACE",
+    "RESTORE K 1 DUMPED REPLACE ABSTTL",
+    "FLUSHDB",
     "DEL K L",
     "UNLINK K",
     "RENAME K L",
@@ -117,6 +123,9 @@ fn compare(addrs: &[String; 2], seed: u64, classes: &str) -> Result<()> {
         clients.push(Wire::connect(addr)?);
         subscribers.push(subscriber(addr, classes)?);
     }
+    clients[0].ask(&["SET", "dumped", "5"])?;
+    let Reply::Bulk(dumped) = clients[0].ask(&["DUMP", "dumped"])? else { anyhow::bail!("no dump") };
+    received(&mut subscribers[0])?;
     let mut events = 0;
     for _ in 0..COMMANDS / 5 {
         let first = rng.random_range(0..KEYS.len());
@@ -127,10 +136,12 @@ fn compare(addrs: &[String; 2], seed: u64, classes: &str) -> Result<()> {
             "L" => keys[1],
             word => word,
         });
+        let bytes = |word: &str| if word == "DUMPED" { dumped.clone() } else { word.into() };
         let words: Vec<&str> = words.collect();
         let mut heard = Vec::new();
         for (client, subscriber) in clients.iter_mut().zip(&mut subscribers) {
-            let reply = client.ask(&words)?;
+            client.send(&encoded(&words.iter().copied().map(bytes).collect()))?;
+            let reply = client.read()?;
             heard.push((received(subscriber)?, reply));
         }
         ensure!(heard[0].0 == heard[1].0, "seed {seed}, {classes}: {words:?}:\n{heard:#?}");
@@ -166,6 +177,39 @@ fn each_event_reaches_the_subscribers_on_all_nodes_once() {
                     }
                 }
                 ensure!(got == wanted, "{got:?}");
+            }
+            Ok(())
+        })
+    });
+}
+
+#[test]
+fn subscribers_get_the_events_of_all_keys_in_one_order_that_keeps_that_of_each_writer() {
+    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+        const WRITES: usize = 400;
+        let addrs = cluster.addrs();
+        block_in_place(|| {
+            let mut subscribers = addrs.iter().map(|it| subscriber(it, "E$")).collect::<Result<Vec<_>>>()?;
+            let write = |writer: usize| {
+                let mut wire = Wire::connect(&addrs[writer % 3])?;
+                (0..WRITES).try_for_each(|it| wire.ask(&["SET", &format!("{writer}:{it:04}"), "v"]).map(drop))
+            };
+            std::thread::scope(|scope| {
+                let writers = [0, 1, 2, 3, 4, 5].map(|writer| scope.spawn(move || write(writer)));
+                writers.into_iter().try_for_each(|it| it.join().ok().context("a writer has panicked")?)
+            })?;
+            let mut orders = Vec::new();
+            for subscriber in &mut subscribers {
+                let mut keys = Vec::new();
+                for _ in 0..6 * WRITES {
+                    let message = subscriber.read()?;
+                    keys.extend(message.elements().and_then(|it| text(it.last()?)));
+                }
+                orders.push(keys);
+            }
+            ensure!(orders.iter().all(|order| *order == orders[0]), "the subscribers have different orders");
+            for writer in '0'..'6' {
+                ensure!(orders[0].iter().filter(|key| key.starts_with(writer)).is_sorted(), "{writer}");
             }
             Ok(())
         })

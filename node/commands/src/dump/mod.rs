@@ -15,8 +15,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use caskade_api::dump as payload;
+use caskade_engine::USER_FLAGS_MAX;
 use caskade_kv::collection::{Collection, Element, Kind as Type};
-use caskade_kv::{Deadline, ELEMENTS_MAX, Event, Reply, Stop, View};
+use caskade_kv::{Deadline, ELEMENTS_MAX, Event, NewEntry, Reply, Stop, View};
 
 pub use self::decode::{Receiver, Remarks, decode, kind_of};
 pub use self::encode::{Encoder, version_for, weight};
@@ -159,7 +160,19 @@ fn each_element(dump: &[u8], mut take: impl FnMut(Element) -> Result<(), Stop>) 
     }
 }
 
-/// Restores a collection. The front end writes strings itself.
+/// Replaces a key by a string, unless that has expired.
+fn restore_string(key: &Bytes, entry: NewEntry, view: &mut View<'_>) -> Result<Reply, Stop> {
+    let was_present = view.remove(key)?;
+    if !view.correction().has_expired(entry.expiry_ms, view.now_ms()) {
+        view.put(key, entry)?;
+        view.notify(key, Event::Restore);
+    } else if was_present {
+        view.notify(key, Event::Delete);
+    }
+    Ok(ok())
+}
+
+/// Restores a key. The front end writes strings itself, unless they have keyspace events.
 fn restore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     let (key, dump, now_ms) = (arg(args, 1), arg(args, 3), view.now_ms());
     let (replace, deadline) = restore_options(args, now_ms)?;
@@ -167,6 +180,18 @@ fn restore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
         return Err("BUSYKEY Target key name already exists.".into());
     }
     view.announce(dump.len() as u64 / 8)?;
+    let correction = view.correction();
+    let expiry_ms = deadline.map_or(0, |deadline| correction.expiry_ms(deadline, now_ms));
+    if let Some((value, user_flags)) = payload::decode(dump) {
+        if user_flags > USER_FLAGS_MAX {
+            return Err(DAMAGED.into());
+        }
+        return restore_string(
+            key,
+            NewEntry { value: value.into_owned().into(), user_flags, expiry_ms },
+            view,
+        );
+    }
     // Counting is much faster than building.
     let mut size = Size::default();
     let kind = each_element(dump, |element| {
@@ -176,7 +201,7 @@ fn restore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
     if size.elements == 0 {
         return Err(unfitting());
     }
-    let (mut collection, correction) = (view.create(key, kind), view.correction());
+    let mut collection = view.create(key, kind);
     each_element(dump, |element| match element {
         Element::Field { name, value, expiry_ms } => match correction.absolute(expiry_ms) {
             expiry_ms if correction.has_expired(expiry_ms, now_ms) => Ok(()),
@@ -184,7 +209,7 @@ fn restore(args: &[Bytes], view: &mut View<'_>) -> Result<Reply, Stop> {
         },
         element => content::add(&mut collection, element),
     })?;
-    collection.expiry_ms = deadline.map_or(0, |deadline| correction.expiry_ms(deadline, now_ms));
+    collection.expiry_ms = expiry_ms;
     let was_present = view.remove(key)?;
     if !(collection.has_ended() || correction.has_expired(collection.expiry_ms, now_ms)) {
         view.save(collection, &[Event::Restore])?;

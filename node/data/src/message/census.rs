@@ -17,8 +17,9 @@ pub(crate) struct CensusRequest {
 /// The steps of a census, in their order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
-    /// Counts the keys of these partitions, and records their changes from now on.
-    Begin { partitions: Vec<Partition>, stored: Database, pattern: Option<Bytes> },
+    /// Counts the keys of these partitions, and records their changes from now on. Lists the changed keys
+    /// that match one of the globs.
+    Begin { partitions: Vec<Partition>, stored: Database, patterns: Vec<Bytes> },
     /// Waits for the open shares. So a transaction that another primary has applied unrecorded is whole.
     Settle,
     /// Sets the mark. It waits for nothing, so that the marks of all primaries are close in time.

@@ -93,6 +93,10 @@ caskade_engine::planted_bugs! {
         AcknowledgesUnsent,
         /// R36: the subscribers of keyspace events stay connected when a primary fails before it sends one.
         EventsDieSilently,
+        /// R36: a primary sends its keyspace events directly, so they have no common order.
+        EventsPassBroker,
+        /// R37: a transaction that writes counts and lists keys while other clients write.
+        WalksBesideWriters,
         /// R36: a new node keeps its subscribers when a broker fails that has never known it.
         BrokerHidesGap,
         /// CLIENT PAUSE replies while earlier writes are in flight, which are then acknowledged after it.

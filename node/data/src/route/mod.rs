@@ -22,7 +22,9 @@ pub(crate) use commit::committer::Committer;
 pub use commit::counts::TransactionCounts;
 pub use commit::parallel::commit_serially;
 pub(crate) use driver::request_path;
-pub use driver::{Abort, Body, Done, Driver, Output, Part, SharedWorkspace, Work, Workspace};
+pub use driver::{
+    Abort, Body, Done, Driver, Execution, Output, Part, SharedWorkspace, Stopper, Work, Workspace,
+};
 pub(crate) use forward::router::Router;
 #[cfg(test)]
 pub(crate) use forward::{outbox::CALL_KEYS_MAX, reads::VALUE_BYTES_MAX, runs::RUN_BYTES_MAX};

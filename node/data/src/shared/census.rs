@@ -81,8 +81,8 @@ pub(crate) struct Recorded {
 pub(crate) struct Census {
     pub(crate) name: CensusName,
     pub(crate) stored: Database,
-    /// The glob of the listed keys; `None`: it only counts.
-    pub(crate) pattern: Option<Bytes>,
+    /// The globs of the listed keys. Without any it only counts.
+    pub(crate) patterns: Vec<Bytes>,
     /// Time at which it ends by itself; milliseconds of the monotonic clock.
     pub(crate) until_ms: u64,
     /// `None`: it is lost, or has ended.
@@ -104,7 +104,7 @@ impl Census {
         let transaction = recorded.pending.remove(&(partition, first));
         // A write of several keys orders the other writes of these keys, even if it only overwrites them.
         let is_joint = transaction.is_some() || keys.len() > 1;
-        let is_listed = |key| self.pattern.as_ref().is_some_and(|it| glob::matches(it, name_of(key), false));
+        let is_listed = |key| self.patterns.iter().any(|it| glob::matches(it, name_of(key), false));
         let mut changes = Vec::new();
         for &(ref key, was_live, is_live) in keys {
             if (is_joint || was_live != is_live) && space_of(key) == Space::Keys(self.stored) {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caskade_base::channels::Message;
-use caskade_base::id::{Epoch, NodeId};
+use caskade_base::id::{Epoch, NodeId, Partition, Term};
+use caskade_base::pool::Grant;
 use caskade_kv::Failure;
 use futures::future::{BoxFuture, MaybeDone};
 use parking_lot::Mutex;
@@ -19,15 +20,21 @@ use tokio::time::Instant;
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that a node has to confirm a batch. It exceeds a lease, so a node that hangs is down before it ends.
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+/// Upper bound of the keys by which a node checks the order of messages.
+pub(super) const PLACES_MAX: usize = 4096;
+/// Upper bound of the bytes of the messages that share a call.
+pub(super) const ANNOUNCED_BYTES_MAX: usize = 1 << 20;
 
 /// Messages on their way. It ends with the number of the subscribers of each; dropping it stops nothing.
 pub(crate) type Sending = MaybeDone<BoxFuture<'static, Result<Vec<u64>, Failure>>>;
 
-/// Messages of one transaction or piece, with the places of `Request::Announce`.
+/// Messages of one transaction, piece or write, with the places of `Request::Announce`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Announcement {
     pub(super) messages: Vec<Message>,
     pub(super) places: Vec<(u64, u64)>,
+    /// Of keyspace events: the partition of their keys, and the term of the primary that sends them.
+    pub(super) source: Option<(Partition, Term)>,
 }
 
 /// The announcements that an entry node sends together.
@@ -57,6 +64,8 @@ pub(crate) struct Outbox(pub(super) Mutex<Queue>);
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     pub(super) waiting: VecDeque<(Announcement, Waiter)>,
+    /// Their bytes in memory.
+    pub(super) bytes: u64,
     /// Whether a task sends them.
     pub(super) is_sending: bool,
     /// The id of the newest batch.
@@ -69,11 +78,34 @@ pub(super) struct Queue {
 #[derive(Debug)]
 pub(super) struct Waiter {
     pub(super) messages: usize,
+    pub(super) memory: Grant,
     /// Present if it relies on the declaration of its channels, which this node must not withdraw meanwhile.
+    /// The channels of keyspace events are always declared.
     pub(super) declaration: Option<Arc<()>>,
     /// Time after which its batch is not repeated any more.
     pub(super) deadline: Instant,
     pub(super) counts: oneshot::Sender<Vec<u64>>,
+}
+
+pub(super) fn bytes_of(message: &Message) -> usize {
+    size_of::<Message>() + message.channel.len() + message.text.len()
+}
+
+/// Divides messages into announcements that fit into a call.
+pub(super) fn announcements_of(mut messages: &[Message], places: &[(u64, u64)]) -> Vec<Announcement> {
+    let mut announcements = Vec::new();
+    while !messages.is_empty() {
+        let mut bytes = 0;
+        let fitting = messages.iter().take_while(|it| {
+            bytes += bytes_of(it);
+            bytes <= ANNOUNCED_BYTES_MAX
+        });
+        let (some, rest) = messages.split_at(fitting.count().max(1));
+        let places = places[..places.len().min(PLACES_MAX)].to_vec();
+        announcements.push(Announcement { messages: some.to_vec(), places, source: None });
+        messages = rest;
+    }
+    announcements
 }
 
 /// Returns the number of the subscribers of each message.

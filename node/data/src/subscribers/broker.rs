@@ -12,6 +12,7 @@ use std::sync::Arc;
 use caskade_base::id::{Epoch, NodeId};
 use caskade_cluster::net::{Class, wire};
 use caskade_cluster::state::ClusterState;
+use futures::FutureExt as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::{ANSWER_TIMEOUT, Announcement, Batch, CONFIRM_TIMEOUT, Relayed};
@@ -37,7 +38,9 @@ impl Shared {
             (self.deliver_batch(self.node, state.epoch, batch), answers, Arc::clone(&broker.relays))
         });
         drop(is_closed);
-        async move {
+        let has_only_events = sent.is_some() && batch.announcements.iter().all(|it| it.source.is_some());
+        let unconfirmed = Relayed { counts: Vec::new(), epoch: state.epoch, silent: BTreeSet::new() };
+        let confirmed = async move {
             let Some((mut counts, answers, _open)) = sent else { return shared.not_primary() };
             let (broker, epoch, mut silent) = (&shared.notifications.broker, state.epoch, BTreeSet::new());
             for (node, answer) in answers {
@@ -56,7 +59,13 @@ impl Shared {
             }
             broker.silent.lock().clone_from(&silent);
             Answer::Relayed(Box::new(Relayed { counts, epoch, silent }))
+        };
+        if !has_only_events {
+            return confirmed.left_future();
         }
+        // Writes wait only for the place of their events. A node that misses these gets a report of its gap.
+        self.host.spawn(confirmed.map(drop));
+        std::future::ready(Answer::Relayed(Box::new(unconfirmed))).right_future()
     }
 
     /// Answers [`Request::Relayed`]: returns the number of this node's subscribers of each message.
@@ -71,8 +80,15 @@ impl Shared {
         // Other nodes may deliver a repeated batch only now, behind messages that have followed it here.
         let is_misplaced = is_repeated || epoch < received.newest;
         received.newest = epoch.max(received.newest);
-        let deliver =
-            |it: &Announcement| self.deliver_in_order(it.messages.clone(), &it.places, is_misplaced);
+        let deliver = |it: &Announcement| {
+            // The outbox of a former primary may be slower than that of its successor.
+            let is_late = it.source.is_some_and(|(partition, term)| {
+                let newest = received.terms.entry(partition).or_default();
+                *newest = term.max(*newest);
+                term < *newest
+            });
+            self.deliver_in_order(it.messages.clone(), &it.places, is_misplaced || is_late)
+        };
         batch.announcements.iter().flat_map(deliver).collect()
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use caskade_base::id::{Epoch, NodeId};
+use caskade_base::id::{Epoch, NodeId, Partition, Term};
 use caskade_cluster::state::ClusterState;
 use parking_lot::Mutex;
 
@@ -29,6 +29,8 @@ pub(super) struct Received {
     pub(super) epochs: BTreeMap<NodeId, Epoch>,
     /// The id of the newest batch of each entry node.
     pub(super) batches: BTreeMap<NodeId, (u64, u64)>,
+    /// The highest term that has sent keyspace events of each partition.
+    pub(super) terms: BTreeMap<Partition, Term>,
 }
 
 /// Returns the broker of a state: the member that has been up for the longest time, if possible no witness.

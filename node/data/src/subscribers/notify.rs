@@ -1,8 +1,8 @@
 //! Keyspace notifications: messages to the subscribers on all nodes about the events of published writes.
 //!
-//! Only the primary of a key sends them, once all copies have the write. A message reaches another node once
-//! at most, in the order of the events of its key; nothing waits for that. So when a node fails, the others
-//! end all subscribers of events.
+//! Only the primary of a key sends them, once all copies have the write. They pass through the broker, so
+//! all subscribers get one order. A write is answered when its events have their place in that order, or
+//! after [`ANSWER_TIMEOUT`]. They may die with their node, so any failure ends all subscribers of events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
 use caskade_base::channels::Message;
-use caskade_base::id::NodeId;
+use caskade_base::id::{NodeId, Partition, Term};
 use caskade_cluster::state::ClusterState;
 use caskade_kv::{EventClasses, KeyEvent};
+use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::batch::Outbox;
+use super::batch::{ANSWER_TIMEOUT, Outbox, announcements_of};
 use super::brokers::Broker;
 use super::publishers::{ChannelSet, Publishers};
 use crate::partition::DataBug;
@@ -98,18 +99,30 @@ impl Gaps {
 }
 
 impl Shared {
-    /// Notifies the subscribers of these events. Never blocks.
-    pub(crate) fn notify(self: &Arc<Self>, events: Vec<KeyEvent>) {
-        if events.is_empty() {
+    /// Notifies the subscribers of the events of a write, and then calls `answer`. Never blocks.
+    pub(crate) fn notify(
+        self: &Arc<Self>,
+        source: (Partition, Term),
+        events: Vec<KeyEvent>,
+        answer: impl FnOnce() + Send + 'static,
+    ) {
+        let messages = self.messages_of(events);
+        if self.notifications.are_local.load(Ordering::Relaxed) {
+            messages.into_iter().for_each(|message| _ = self.channels.deliver(message));
+        } else if !Self::has_broker(&self.state()) || DataBug::EventsPassBroker.is_planted() {
+            messages.into_iter().for_each(|message| self.spread(message));
+        } else if !messages.is_empty() {
+            let mut announcements = announcements_of(&messages, &[]);
+            announcements.iter_mut().for_each(|it| it.source = Some(source));
+            let relayed = join_all(self.post(announcements, true));
+            self.host.spawn(async move {
+                // Otherwise the events of a later write at another primary could overtake these.
+                drop(timeout(ANSWER_TIMEOUT, relayed).await);
+                answer();
+            });
             return;
         }
-        for message in self.messages_of(events) {
-            if self.notifications.are_local.load(Ordering::Relaxed) {
-                self.channels.deliver(message);
-            } else {
-                self.spread(message);
-            }
-        }
+        answer();
     }
 
     /// Ends the subscribers of the events of a write that the next primary may publish without them.

@@ -5,21 +5,28 @@
 //!
 //! Invariant (rule R36): a message is acknowledged only when each node that is up has delivered it, has ended
 //! its receivers, or has the declaration of its channel.
+//!
+//! A PUBLISH waits while the outbox is half full. A full one drops the messages of commits and the keyspace
+//! events, and ends their receivers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_base::id::{Epoch, NodeId};
+use caskade_base::pool::Share;
 use caskade_cluster::net::{Class, Responder, wire};
 use caskade_cluster::state::ClusterState;
+use caskade_kv::Failure;
 use futures::future::{join_all, select_ok};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::batch::{ANSWER_TIMEOUT, Announcement, Batch, CONFIRM_TIMEOUT, Relayed, Waiter};
+use super::batch::{
+    ANNOUNCED_BYTES_MAX, ANSWER_TIMEOUT, Announcement, Batch, CONFIRM_TIMEOUT, Relayed, Waiter, bytes_of,
+};
 use super::brokers::{broker_of, has_ended_since};
-use super::publish::{ANNOUNCED_BYTES_MAX, RETRY_PAUSE, bytes_of, until};
+use super::publish::{RETRY_PAUSE, until};
 use super::publishers::{ChannelSet, Notice};
 use crate::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::partition::DataBug;
@@ -27,9 +34,35 @@ use crate::shared::Shared;
 
 /// Time for which batches take a detour that has worked, before the direct link gets another try.
 const DETOUR_TIME: Duration = Duration::from_secs(10);
+/// Bytes of waiting messages from which on the outbox is full.
+const OUTBOX_BYTES_MAX: u64 = 64 << 20;
+/// The same as a part of the pool, if that is less.
+const POOL_PARTS: u64 = 16;
+/// Memory of a waiting announcement and its client, beside its messages and places.
+const WAITER_BYTES: u64 = 512;
+
+fn size_of_announcement(announcement: &Announcement) -> usize {
+    announcement.messages.iter().map(bytes_of).sum::<usize>() + size_of_val(&announcement.places[..])
+}
 
 impl Shared {
-    /// Queues announcements for the broker. Returns a receiver of the numbers of subscribers for each.
+    fn outbox_bytes_max(&self) -> u64 {
+        OUTBOX_BYTES_MAX.min(self.pool.size() / POOL_PARTS)
+    }
+
+    /// Waits until the outbox has room for messages that can still be refused.
+    ///
+    /// # Errors
+    /// It stays too full for the request time-out.
+    pub(super) async fn await_outbox(&self) -> Result<(), Failure> {
+        let has_room = || self.notifications.outbox.0.lock().bytes <= self.outbox_bytes_max() / 2;
+        let text = "too many messages of this node wait for the node that relays them; nothing was \
+                    published; retry; `caskctl status` shows which nodes cannot be reached";
+        timeout(self.request_timeout(), until(has_room)).await.map_err(|_| Failure::Refused(text.to_owned()))
+    }
+
+    /// Queues announcements for the broker. Returns a receiver of the numbers of subscribers for each, which
+    /// fails if they are given up.
     pub(super) fn post(
         self: &Arc<Self>,
         announcements: Vec<Announcement>,
@@ -38,10 +71,19 @@ impl Shared {
         // A batch outlasts its clients: giving it up ends subscribers.
         let deadline = Instant::now() + self.request_timeout() + CONFIRM_TIMEOUT;
         let mut queue = self.notifications.outbox.0.lock();
+        if queue.bytes > self.outbox_bytes_max() {
+            drop(queue);
+            self.report_unsent(ChannelSet::of(announcements.iter().flat_map(|it| &it.messages)));
+            return announcements.iter().map(|_| oneshot::channel().1).collect();
+        }
         let answers = Vec::from_iter(announcements.into_iter().map(|announcement| {
             let (counts, answer) = oneshot::channel();
             let declaration = is_declared.then(|| self.notifications.gaps.publishers.open_commit());
-            let waiter = Waiter { messages: announcement.messages.len(), declaration, deadline, counts };
+            let messages = announcement.messages.len();
+            let bytes = WAITER_BYTES + size_of_announcement(&announcement) as u64;
+            let memory = self.pool.count(Share::Peers, bytes);
+            let waiter = Waiter { messages, memory, declaration, deadline, counts };
+            queue.bytes += bytes;
             queue.waiting.push_back((announcement, waiter));
             answer
         }));
@@ -94,11 +136,12 @@ impl Shared {
         let (mut queue, mut bytes) = (self.notifications.outbox.0.lock(), 0);
         queue.is_sending = !queue.waiting.is_empty();
         let fitting = queue.waiting.iter().take_while(|(it, _)| {
-            bytes += it.messages.iter().map(bytes_of).sum::<usize>() + size_of_val(&it.places[..]);
+            bytes += size_of_announcement(it);
             bytes <= ANNOUNCED_BYTES_MAX
         });
         let count = fitting.count().max(1).min(queue.waiting.len());
         let (announcements, waiters): (Vec<_>, Vec<_>) = queue.waiting.drain(..count).unzip();
+        queue.bytes -= waiters.iter().map(|waiter| waiter.memory.bytes()).sum::<u64>();
         let deadline = waiters.last()?.deadline;
         let id = queue.newest.map_or_else(|| (self.host.wall_ms(), 1), |(start, number)| (start, number + 1));
         queue.newest = Some(id);

@@ -24,7 +24,9 @@ use futures::future::{join_all, maybe_done, try_join_all};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::batch::{ANSWER_TIMEOUT, Announcement, CONFIRM_TIMEOUT, Sending, sent, unconfirmed};
+use super::batch::{
+    ANSWER_TIMEOUT, Announcement, CONFIRM_TIMEOUT, PLACES_MAX, Sending, announcements_of, sent, unconfirmed,
+};
 use super::brokers::broker_of;
 use super::notify::{EVENTS_PREFIX, Notifications};
 use super::publishers::{ChannelSet, Notice, life_of};
@@ -37,10 +39,6 @@ use crate::shared::Shared;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Time without a lease after which a node counts itself as cut off: longer than an election takes.
 const CUT_OFF_MS: u64 = 3_000;
-/// Upper bound of the keys by which a node checks the order of messages.
-const PLACES_MAX: usize = 4096;
-/// Upper bound of the bytes of the messages that share a call.
-pub(super) const ANNOUNCED_BYTES_MAX: usize = 1 << 20;
 
 /// The receiver of a node's number of subscribers for each message.
 type Counter = oneshot::Sender<Vec<u64>>;
@@ -51,14 +49,19 @@ impl Plane {
     /// Gives a message to the subscribers on all nodes that are up, once at most. Returns their number.
     ///
     /// # Errors
-    /// [`Failure::Unknown`]: a subscriber may have missed it.
+    /// [`Failure::Unknown`]: a subscriber may have missed it. After another failure none has it.
     pub async fn publish(&self, message: Message) -> Result<u64, Failure> {
-        Ok(sent(self.shared.announce(&[message], &[], false)).await?.iter().sum())
+        Ok(self.shared.publish(&[message]).await?.iter().sum())
     }
 
     /// Returns the node that orders all messages, by this node's state.
     pub fn broker(&self) -> Option<NodeId> {
         broker_of(&self.shared.state())
+    }
+
+    /// Returns whether that is this node.
+    pub fn is_broker(&self) -> bool {
+        self.broker() == Some(self.shared.node)
     }
 
     /// Waits until the pops of closed connections are confirmed.
@@ -81,34 +84,32 @@ impl Plane {
     }
 }
 
-pub(super) fn bytes_of(message: &Message) -> usize {
-    size_of::<Message>() + message.channel.len() + message.text.len()
-}
-
 impl Shared {
+    /// Returns whether messages pass through a broker.
+    pub(super) fn has_broker(state: &ClusterState) -> bool {
+        state.uses_protocol_7() && state.members.len() > 1
+    }
+
+    /// Publishes messages that belong to no commit. Returns and fails as [`Plane::publish`] does, for each.
+    pub(crate) async fn publish(self: &Arc<Self>, messages: &[Message]) -> Result<Vec<u64>, Failure> {
+        self.await_outbox().await?;
+        sent(self.announce(messages, &[], false)).await
+    }
+
     /// Publishes messages, with the `places` of [`Request::Announce`]. They have their order among those of
     /// this node before this returns. `is_declared`: all nodes have the declaration of their channels, so the
     /// result is no failure.
     pub(crate) fn announce(
         self: &Arc<Self>,
-        mut messages: &[Message],
+        messages: &[Message],
         places: &[(u64, u64)],
         is_declared: bool,
     ) -> Sending {
-        let (state, count, mut announcements) = (self.state(), messages.len(), Vec::new());
-        while !messages.is_empty() {
-            let mut bytes = 0;
-            let fitting = messages.iter().take_while(|it| {
-                bytes += bytes_of(it);
-                bytes <= ANNOUNCED_BYTES_MAX
-            });
-            let (some, rest) = messages.split_at(fitting.count().max(1));
-            let places = places[..places.len().min(PLACES_MAX)].to_vec();
-            announcements.push(Announcement { messages: some.to_vec(), places });
-            messages = rest;
-        }
-        if !state.uses_protocol_7() || state.members.len() == 1 {
-            let calls = announcements.into_iter().map(|Announcement { messages, places }| {
+        let state = self.state();
+        let count = messages.len();
+        let announcements = announcements_of(messages, places);
+        if !Self::has_broker(&state) {
+            let calls = announcements.into_iter().map(|Announcement { messages, places, .. }| {
                 let request = Request::Announce { messages: messages.clone(), places: places.clone() };
                 let answers = self.ask_all(&state, &wire::encode(&request).into());
                 add_counts(self.deliver_in_order(messages, &places, false), answers)
@@ -194,8 +195,8 @@ impl Shared {
         Answer::Count(1)
     }
 
-    /// Gives a keyspace event to the subscribers on all nodes; never blocks.
-    pub(crate) fn spread(self: &Arc<Self>, message: Message) {
+    /// Gives a keyspace event to the subscribers on all nodes, without a broker; never blocks.
+    pub(super) fn spread(self: &Arc<Self>, message: Message) {
         self.send_to_all(&self.state(), &encoded(message.clone()), |_| None);
         self.channels.deliver(message);
     }

@@ -55,32 +55,37 @@ impl Walker {
             return self.count_within(reach, namespace.stored).await;
         }
         let nothing = |_| std::future::ready(Ok::<(), Failure>(()));
-        let ((), tally) = self.census((reach, namespace, None), UNSERVED_MS_MAX, nothing).await?;
+        let ((), tally) = self.census((reach, namespace, Vec::new()), UNSERVED_MS_MAX, nothing).await?;
         Ok(tally.keys.try_into().unwrap_or(0))
     }
 
-    /// Runs a walk over the keys of a database that match a glob. Returns its result, and the corrections
-    /// that make it one state: stored keys, and whether each exists. Under peer protocol 6 there are none.
+    /// Runs a walk over the keys of a database that match one of the globs. Returns its result, the
+    /// corrections that make it one state, and the number of all keys in that state. The corrections are
+    /// stored keys, and whether each exists. Under peer protocol 6 there are none.
     /// The walk gets the partitions that it can skip, ascending, and may run several times.
     ///
     /// # Errors
     /// That of the walk, or as [`Walker::count_at_once`].
     pub async fn list_at_once<T, E: From<Failure>, F: Future<Output = Result<T, E>>>(
         &self,
-        (reach, namespace, pattern): (Reach, Namespace, Bytes),
+        (reach, namespace, patterns): (Reach, Namespace, Vec<Bytes>),
         walk: impl Fn(Option<Vec<Partition>>) -> F,
-    ) -> Result<(T, BTreeMap<Bytes, bool>), E> {
+    ) -> Result<(T, BTreeMap<Bytes, bool>, u64), E> {
         if !self.shared.state().uses_protocol_7() {
-            return Ok((walk(None).await?, BTreeMap::new()));
+            return Ok((
+                walk(None).await?,
+                BTreeMap::new(),
+                self.count_within(reach, namespace.stored).await?,
+            ));
         }
-        let (listed, tally) = self.census((reach, namespace, Some(pattern)), u64::MAX, walk).await?;
-        Ok((listed, tally.changed))
+        let (listed, tally) = self.census((reach, namespace, patterns), u64::MAX, walk).await?;
+        Ok((listed, tally.changed, tally.keys.try_into().unwrap_or(0)))
     }
 
     /// Repeats attempts. `unserved_ms`: the longest wait for a primary, within the time limit of a request.
     async fn census<T, E: From<Failure>, F: Future<Output = Result<T, E>>>(
         &self,
-        (reach, namespace, pattern): (Reach, Namespace, Option<Bytes>),
+        (reach, namespace, patterns): (Reach, Namespace, Vec<Bytes>),
         unserved_ms: u64,
         walk: impl Fn(Option<Vec<Partition>>) -> F,
     ) -> Result<(T, Tally), E> {
@@ -96,7 +101,7 @@ impl Walker {
                 };
                 let id = (self.shared.time.now_ms(), self.shared.frozen.next_census());
                 let attempt = Attempt { walker: self, id, primaries };
-                let vacant = match attempt.begin(namespace.stored, pattern.as_ref()).await {
+                let vacant = match attempt.begin(namespace.stored, &patterns).await {
                     Ok(vacant) => vacant,
                     Err(setback) => break 'attempt setback,
                 };
@@ -135,8 +140,8 @@ impl Walker {
     pub(crate) async fn answer_census(&self, from: NodeId, request: CensusRequest) -> Answer {
         let (name, is_last) = ((from, request.id), matches!(request.step, Step::Collect | Step::End));
         let answer = match request.step {
-            Step::Begin { partitions, stored, pattern } => {
-                self.begin_here(name, &partitions, stored, pattern)
+            Step::Begin { partitions, stored, patterns } => {
+                self.begin_here(name, &partitions, stored, patterns)
             }
             Step::Settle => self.settle_here(name).await.map(|()| CensusAnswer::Done),
             Step::Mark => self.with_recorded(name, |recorded| {
@@ -157,13 +162,13 @@ impl Walker {
         name: CensusName,
         partitions: &[Partition],
         stored: Database,
-        pattern: Option<Bytes>,
+        patterns: Vec<Bytes>,
     ) -> Result<CensusAnswer, Answer> {
         let shared = &self.shared;
         let until_ms =
-            shared.host.monotonic_ms() + if pattern.is_some() { LIST_MS_MAX } else { COUNT_MS_MAX };
+            shared.host.monotonic_ms() + if patterns.is_empty() { COUNT_MS_MAX } else { LIST_MS_MAX };
         let recorded = Mutex::new(Some(Recorded::default()));
-        let census = Arc::new(Census { name, stored, pattern, until_ms, recorded });
+        let census = Arc::new(Census { name, stored, patterns, until_ms, recorded });
         if !shared.frozen.begin_census(&census) {
             let text = "too many KEYS and DBSIZE run at this time; nothing was done; retry";
             return Err(Answer::Failed(Failure::Refused(text.to_owned())));
@@ -215,11 +220,11 @@ impl Walker {
 
 impl Attempt<'_> {
     /// Returns the partitions without keys, ascending. The records have all keys that these get later.
-    async fn begin(&self, stored: Database, pattern: Option<&Bytes>) -> Result<Vec<Partition>, Setback> {
+    async fn begin(&self, stored: Database, patterns: &[Bytes]) -> Result<Vec<Partition>, Setback> {
         let begin = |partitions: &[Partition]| Step::Begin {
             partitions: partitions.to_vec(),
             stored,
-            pattern: pattern.cloned(),
+            patterns: patterns.to_vec(),
         };
         let mut occupied = BTreeSet::new();
         for answer in self.ask_all(begin).await? {

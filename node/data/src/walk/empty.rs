@@ -1,7 +1,7 @@
 //! Empties whole partitions for a flush, by an entry of the topology log instead of a tombstone for each key.
 //!
 //! This is a short cut: the flush walks all partitions afterwards, which waits for the stopped primaries, and
-//! deletes the keys that are left. A primary declines if a history, a backup or a subscriber needs each
+//! deletes the keys that are left. A primary declines if a history or a backup needs each
 //! deletion, if its copy is damaged, or if it has keys of a database that must stay.
 
 use std::time::Duration;
@@ -10,7 +10,7 @@ use caskade_base::id::{NodeId, Partition};
 use caskade_cluster::state::terms::TERM_MAX;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::spaces::{Database, Space, is_receipt};
-use caskade_kv::{Event, Failure};
+use caskade_kv::Failure;
 use futures::future::join_all;
 
 use super::walker::Walker;
@@ -91,8 +91,7 @@ impl Walker {
             || primary.lacks_followers()
             // Each emptying uses a term, and failovers must never run out of them.
             || primary.term() > TERM_MAX / 2
-            || shared.frozen.has(partition)
-            || shared.notifications.classes().select(Event::Delete);
+            || shared.frozen.has(partition);
         let is_late = shared.time.now_ms() > asked.until_ms;
         if keys == 0 || flushed < keys || needs_deletions || is_late || shared.damage.is_in(partition) {
             return None;

@@ -20,7 +20,7 @@ pub(crate) async fn release_abandoned(node: &dyn Node) -> ! {
             let committed = Numbering::decode(&node.document(DocumentName::DATABASES));
             if let Some(committed) = committed.filter(|committed| *committed == *held) {
                 match &held.flush {
-                    Some(flush) => Box::pin(flush::take_over(node, committed, flush)).await,
+                    Some(_) => Box::pin(flush::take_over(node, committed)).await,
                     None => release(node, &committed).await,
                 }
             }

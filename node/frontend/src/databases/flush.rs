@@ -3,14 +3,14 @@
 //! A flush stops the commands on keys ([`Standstill`]), and commits itself as a part of the held numbering.
 //! Then it deletes each key; a large flush first has whole partitions dropped. Invariant: no client uses a
 //! flushed database before that has ended. If the flushing node fails, another one completes the flush.
-//! A flush gives up only if a partition refuses its deletions. An empty database needs no walk and no write.
+//! A flush that has begun gives up only at a damaged partition. An empty database needs no walk and no write.
 //! The clients of this node that cache values get one invalidation of all keys before the walk.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_base::databases::{Flush, Namespace, Numbering};
+use caskade_base::databases::{Flush, Namespace, Numbering, Proof};
 use caskade_base::tracking::Invalidation;
 use caskade_data::{DatabaseSizes, Listing, Plane};
 use caskade_engine::replicated::position_of;
@@ -26,7 +26,7 @@ const IN_FLIGHT_MAX: usize = 256;
 const LARGE_KEYS: u64 = 50_000;
 /// Upper bound of the kept keys that the numbering names. No other node can complete a flush that keeps more.
 const KEPT_MAX: usize = 10_000;
-/// Longest time for which a flush tries without removing a key. It outlasts a failover.
+/// Longest time for which a node tries a flush without removing a key. It outlasts a failover.
 const STUCK_MAX: Duration = Duration::from_secs(15);
 /// Pause after a failed count or walk.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -73,23 +73,95 @@ pub(crate) async fn conclude(
     stored: Option<BTreeSet<u16>>,
     kept: &[Bytes],
 ) -> Result<u64, Failure> {
-    let flush = Flush { stored, kept: kept.iter().map(|key| position_of(key)).collect(), is_long: false };
+    let flush = Flush { stored, kept: kept.iter().map(|key| position_of(key)).collect(), ..Flush::default() };
+    let has_effect = standstill.numbering().flush.is_some() || !kept.is_empty();
     if !standstill.commit((flush.kept.len() <= KEPT_MAX).then(|| flush.clone())).await {
         return Err(lost());
     }
-    let is_lasting = |failure: &Failure| {
-        failure.is_no_replicas() || !matches!(failure, Failure::Refused(_) | Failure::Unknown(_))
+    complete(standstill, &flush, has_effect).await
+}
+
+/// Removes the keys of database 0 for the delayed flush, which the same entry ends. Fails as [`conclude`].
+pub(super) async fn conclude_delayed(standstill: Standstill<'_>) -> Result<u64, Failure> {
+    let stored = BTreeSet::from([standstill.numbering().databases.stored(0)]);
+    let flush = Flush { stored: Some(stored), ..Flush::default() };
+    let begin = |hold: &mut Numbering| (hold.flush, hold.flush_due_ms) = (Some(flush.clone()), None);
+    if standstill.write(begin).await != Ok(true) {
+        return Err(lost());
+    }
+    complete(standstill, &flush, true).await
+}
+
+/// Adds the flush of a transaction to the hold, before that transaction commits.
+///
+/// # Errors
+/// The transaction must not commit. If the failure is [`Failure::Unknown`], the flush may still count.
+pub(crate) async fn announce(standstill: &Standstill<'_>, mut flush: Flush) -> Result<(), Failure> {
+    if let Some(proof) = &mut flush.proof {
+        proof.former_version = standstill.during(version_of(standstill.node.plane(), proof)).await?;
+    }
+    let is_confirmed = standstill.commit((flush.kept.len() <= KEPT_MAX).then_some(flush)).await;
+    if is_confirmed { Ok(()) } else { Err(lost()) }
+}
+
+/// Returns the version of a proof's key, once no transaction has it locked; 0 if it is absent.
+async fn version_of(plane: &Plane, proof: &Proof) -> Result<u64, Failure> {
+    let key = Bytes::copy_from_slice(&proof.key);
+    // No record has this version, but a write waits for locks.
+    let action = Action::IfVersion(0, Box::new(Action::Delete));
+    let waited = plane.submit(Operation { key: key.clone(), action }).wait().await;
+    waited.map_err(|it| if let Failure::Unknown(why) = it { Failure::Refused(why) } else { it })?;
+    let outcome = plane.submit(Operation { key, action: Action::Inspect }).wait().await?;
+    Ok(if let Outcome::Meta(Some(meta)) = outcome { meta.version } else { 0 })
+}
+
+/// Returns a flush without its proof if its transaction has committed, and otherwise `None`.
+async fn proven(plane: &Plane, flush: &Flush, proof: &Proof) -> Result<Option<Flush>, Failure> {
+    let deadline = Instant::now() + STUCK_MAX;
+    let version = loop {
+        match version_of(plane, proof).await {
+            Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            version => break version?,
+        }
     };
-    complete(standstill, &flush, is_lasting).await
+    let flush = Flush { proof: None, ..flush.clone() };
+    Ok(match proof.lives_until_ms {
+        0 => (version == 0).then_some(flush),
+        // All its values would have expired, so a flush that keeps nothing gives its result.
+        until_ms if until_ms <= plane.cluster_ms() => Some(Flush { kept: BTreeSet::new(), ..flush }),
+        _ => (version != 0 && version != proof.former_version).then_some(flush),
+    })
 }
 
 /// Completes the flush of a hold that its author has abandoned, unless another node does.
-pub(super) async fn take_over(node: &dyn Node, abandoned: Numbering, flush: &Flush) {
-    let Some(standstill) = Standstill::take_over(node, abandoned).await else { return };
-    // No client learns of a failure, so each one gets the whole time to pass.
-    if let Ok(keys) = complete(standstill, flush, |_| false).await {
-        tracing::info!(keys, "completed a flush that its node has abandoned");
+pub(super) async fn take_over(node: &dyn Node, abandoned: Numbering) {
+    if let Some(standstill) = Standstill::take_over(node, abandoned).await {
+        resume(standstill).await;
     }
+}
+
+/// Completes the flush of a hold, unless its transaction has not committed, and ends the standstill.
+pub(crate) async fn resume(standstill: Standstill<'_>) {
+    let Some(mut flush) = standstill.numbering().flush else { return standstill.end().await };
+    if let Some(proof) = flush.proof.clone() {
+        flush = match standstill.during(proven(standstill.node.plane(), &flush, &proof)).await {
+            Ok(Some(flush)) => flush,
+            Ok(None) | Err(Failure::Damaged(_)) => return standstill.end().await,
+            Err(failure) => return leave(standstill, flush, &failure).await,
+        };
+        if !standstill.commit(Some(flush.clone())).await {
+            return;
+        }
+    }
+    if let Ok(keys) = complete(standstill, &flush, true).await {
+        tracing::info!(keys, "completed a flush that was interrupted");
+    }
+}
+
+/// Leaves a flush to the next node that finds its hold abandoned. Only its databases stay stopped.
+async fn leave(standstill: Standstill<'_>, flush: Flush, failure: &Failure) {
+    tracing::warn!(%failure, "a flush cannot end, and the clients of its databases get TRYAGAIN; retrying");
+    standstill.commit(Some(Flush { is_long: true, is_stuck: true, ..flush })).await;
 }
 
 /// Checks that a command which does not wait for a database may use its keys.
@@ -105,40 +177,50 @@ pub(crate) fn check_unflushed(numbering: &Numbering, number: u16) -> Result<(), 
     )))
 }
 
-/// `is_lasting`: whether a failure ends the flush at once.
-async fn complete(
-    standstill: Standstill<'_>,
-    flush: &Flush,
-    is_lasting: fn(&Failure) -> bool,
-) -> Result<u64, Failure> {
+/// `has_effect`: whether a part of the flush, or its transaction, may have taken effect before.
+async fn complete(standstill: Standstill<'_>, flush: &Flush, has_effect: bool) -> Result<u64, Failure> {
     let plane = standstill.node.plane();
     plane.tracking().invalidate(&Invalidation::All);
     let mut removal = Removal { standstill: &standstill, plane, flush, removed: 0, doubted_ms: None };
-    let result = standstill.during(removal.run(is_lasting)).await;
-    let (removed, has_effect) = (removal.removed, removal.removed > 0 || removal.doubted_ms.is_some());
+    let result = standstill.during(removal.run()).await;
+    let removed = removal.removed;
+    let has_effect = has_effect || removed > 0 || removal.doubted_ms.is_some();
     // A release could overtake the node that continues, and its deletions would then meet later writes.
     if standstill.is_lost() {
         return Err(lost());
     }
-    standstill.end().await;
-    result.map(|()| removed).map_err(|failure| {
+    let Some(failure) = result.clone().err().filter(|_| has_effect) else {
+        standstill.end().await;
+        return result.map(|()| removed);
+    };
+    let why = match failure.is_no_replicas() {
+        // That text promises that nothing has changed.
+        true => "some partitions have too few copies for min_replicas_to_write".to_owned(),
+        false => failure.to_string(),
+    };
+    // The remedies for damage need the database.
+    if standstill.numbering().flush.is_none() || matches!(failure, Failure::Damaged(_)) {
+        standstill.end().await;
         tracing::warn!(%failure, removed, "a flush has left keys; send it again");
-        match failure {
-            _ if !has_effect => failure,
-            // That text promises that nothing has changed.
-            _ if failure.is_no_replicas() => {
-                partly("some partitions have too few copies for min_replicas_to_write")
-            }
-            _ => partly(&failure.to_string()),
-        }
-    })
+        return Err(partly(&why));
+    }
+    leave(standstill, flush.clone(), &failure).await;
+    Err(Failure::Unknown(format!(
+        "the flush has begun, and the nodes complete it when they can; until then its databases are \
+         unavailable: {why}"
+    )))
+}
+
+/// Returns whether a repetition would probably fail in the same way.
+fn is_lasting(failure: &Failure) -> bool {
+    failure.is_no_replicas() || !matches!(failure, Failure::Refused(_) | Failure::Unknown(_))
 }
 
 fn partly(why: &str) -> Failure {
     Failure::Unknown(format!("some keys were removed, not all: {why}"))
 }
 
-fn lost() -> Failure {
+pub(super) fn lost() -> Failure {
     Failure::Unknown(
         "the coordinator did not confirm the flush in time; it may or may not take effect; DBSIZE shows which"
             .to_owned(),
@@ -157,7 +239,7 @@ struct Removal<'a> {
 
 impl Removal<'_> {
     /// Walks until no key is left. Then waits until no deletion can follow, also after a failure.
-    async fn run(&mut self, is_lasting: fn(&Failure) -> bool) -> Result<(), Failure> {
+    async fn run(&mut self) -> Result<(), Failure> {
         let (mut deadline, mut may_drop) = (Instant::now() + STUCK_MAX, self.flush.kept.is_empty());
         let result = loop {
             let before = self.removed;

@@ -9,9 +9,10 @@
 pub(super) mod abandoned;
 pub(crate) mod capacity;
 pub(super) mod continuity;
+pub(crate) mod delayed;
 pub(crate) mod flush;
 pub(super) mod moves;
-mod standstill;
+pub(crate) mod standstill;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -168,10 +169,21 @@ async fn beyond_flush<T>(
             return Ok(result);
         }
         let present = directory.present();
+        if present.flush.as_ref().is_some_and(|flush| flush.is_stuck) {
+            return Err(stuck());
+        }
         if present.since == since || !present.has_long_flush() {
             return Err(held());
         }
     }
+}
+
+fn stuck() -> Failure {
+    Failure::Refused(
+        "a flush cannot remove its last keys, because their partitions take no writes; nothing was done; \
+         retry; `caskctl doctor` shows the cause"
+            .to_owned(),
+    )
 }
 
 fn held() -> Failure {

@@ -4,6 +4,7 @@
 //! of the author is void from a time before that, and from a time before the author's own release. So no
 //! deletion meets a write that follows the hold, even if its author was suspended (rule R34).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub(crate) struct Standstill<'a> {
     pub(super) node: &'a dyn Node,
     held: Mutex<Numbering>,
     /// Cluster time up to which no other node replaces the hold, or [`LOST`].
-    until_ms: AtomicU64,
+    until_ms: Arc<AtomicU64>,
 }
 
 impl<'a> Standstill<'a> {
@@ -96,7 +97,7 @@ impl<'a> Standstill<'a> {
 
     fn of(node: &'a dyn Node, mut numbering: Numbering) -> Self {
         numbering.author = Some(node.plane().numberings().new_author());
-        Self { node, held: Mutex::new(numbering), until_ms: LOST.into() }
+        Self { node, held: Mutex::new(numbering), until_ms: Arc::new(LOST.into()) }
     }
 
     /// Returns the held numbering.
@@ -106,7 +107,7 @@ impl<'a> Standstill<'a> {
 
     /// Changes and renews the hold. Returns `false` if another numbering has replaced it. Repeats a
     /// write that is not confirmed, so that a flush outlasts a change of the coordinator.
-    async fn write(&self, change: impl FnOnce(&mut Numbering)) -> Result<bool, String> {
+    pub(super) async fn write(&self, change: impl FnOnce(&mut Numbering)) -> Result<bool, String> {
         let (plane, former) = (self.node.plane(), self.numbering());
         let (first_ms, deadline) = (plane.cluster_ms(), Instant::now() + WAIT_MAX);
         let mut new = former.clone();
@@ -133,7 +134,14 @@ impl<'a> Standstill<'a> {
     }
 
     async fn renew(&self) -> bool {
-        self.write(|hold| hold.flush.iter_mut().for_each(|flush| flush.is_long = true)).await == Ok(true)
+        // The transaction of a flush may use any database.
+        let prolong = |flush: &mut Flush| flush.is_long |= flush.proof.is_none();
+        self.write(|hold| hold.flush.iter_mut().for_each(prolong)).await == Ok(true)
+    }
+
+    /// Returns the cluster time up to which no other node replaces the hold. It rises with each renewal.
+    pub(crate) fn limit(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.until_ms)
     }
 
     /// Commits a flush, which another node completes if this one fails. Returns whether that is confirmed.

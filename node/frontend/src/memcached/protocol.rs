@@ -21,7 +21,7 @@ use super::reply::{Shape, Writer};
 use super::request::{Fetch, Request, counts_until};
 use super::sequence::{Sequence, Started, bytes_of, weight_of_operation};
 use super::state::{ServerState, flush};
-use super::{listing, stats};
+use super::{first_step, listing, stats};
 use crate::connection::order::of_only_step;
 use crate::connection::pause::PauseCheck;
 use crate::connection::pipeline::{Pending, PendingReply, answer_of, poll_settled, settle};
@@ -29,8 +29,8 @@ use crate::connection::protocol::{Accepted, ClientProtocol, Halt, Interrupt};
 use crate::connection::server;
 use crate::connection::shared_state::StateCheck;
 use crate::context::FrontEndContext;
-use crate::databases::Selected;
 use crate::databases::continuity::stored_version;
+use crate::databases::{Selected, delayed};
 use crate::monitor;
 use crate::node::Node;
 
@@ -42,8 +42,7 @@ const NOT_UPGRADED: &str = "the flag T of ma needs a newer release on some nodes
 type Pipeline = crate::connection::pipeline::Pipeline<Waiting>;
 
 /// Serves memcached clients of `node` on `listener`, with the limits and the security of `context`, until
-/// `stopping` is `true` or its sender is dropped; then waits for the connections to end, and cancels a
-/// pending flush_all.
+/// `stopping` is `true` or its sender is dropped; then waits for the connections to end.
 pub async fn serve(
     node: Arc<dyn Node>,
     context: FrontEndContext,
@@ -136,10 +135,6 @@ impl ClientProtocol for Memcached {
 
     fn context(state: &ServerState) -> &FrontEndContext {
         &state.front_end
-    }
-
-    fn stop(state: &ServerState) {
-        state.set_flush(None);
     }
 
     fn new(server: Arc<ServerState>, accepted: Accepted) -> Self {
@@ -434,8 +429,10 @@ impl Memcached {
             return Err(behind_failure());
         }
         self.server.front_end.stats.count_for_memcached("cmd_flush");
-        if delay_s > 0 {
-            self.server.flush_later(delay_s);
+        // As in memcached, each flush_all replaces a pending one.
+        let due_ms = (delay_s > 0).then(|| self.server.plane.cluster_ms().saturating_add(delay_s * 1000));
+        Box::pin(delayed::schedule(self.server.node.as_ref(), due_ms)).await?;
+        if due_ms.is_some() {
             return Ok(());
         }
         // Boxed, or every connection would hold the memory of a walk.
@@ -570,10 +567,12 @@ impl Memcached {
         }
     }
 
-    fn write_answer(&mut self, started: Started, pipeline: &mut Pipeline) {
+    fn write_answer(&mut self, mut started: Started, pipeline: &mut Pipeline) {
         self.sequence.note(&started);
+        let mut writer = self.writer(pipeline);
+        let answer = of_only_step(answer_of(started.ticket));
+        let mut answer = first_step::apply(answer, &mut started.shape, writer.now_ms, writer.correction);
         let shape = &started.shape;
-        let mut answer = of_only_step(answer_of(started.ticket));
         if let (offset @ 1.., Ok(outcome)) = (self.database.version_offset(), &mut answer) {
             outcome.renumber(&|version| version.wrapping_add(offset));
         }
@@ -584,7 +583,7 @@ impl Memcached {
         if let Some(counter) = answer.as_ref().ok().and_then(|outcome| shape.counter(outcome)) {
             self.server.front_end.stats.count_for_memcached(counter);
         }
-        self.failed = self.writer(pipeline).reply(answer, shape) && of_retrieval;
+        self.failed = writer.reply(answer, shape) && of_retrieval;
     }
 
     fn write_line(&self, line: &[u8], pipeline: &mut Pipeline) {

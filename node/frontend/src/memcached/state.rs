@@ -1,13 +1,10 @@
 //! The state that all memcached connections share.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use caskade_base::databases::{Directory, Namespace};
 use caskade_data::{Plane, Sequencer};
 use caskade_kv::Failure;
-use parking_lot::Mutex;
-use tokio::task::AbortHandle;
 
 use super::last_reads::LastReads;
 use crate::context::FrontEndContext;
@@ -22,8 +19,6 @@ pub(super) struct ServerState {
     pub(super) directory: Arc<Directory>,
     pub(super) sequencer: Arc<Sequencer>,
     pub(super) last_reads: LastReads,
-    /// The delayed flush_all, if one is pending. As in memcached, a later one replaces it.
-    flush: Mutex<Option<AbortHandle>>,
 }
 
 impl ServerState {
@@ -36,39 +31,12 @@ impl ServerState {
             plane,
             node,
             front_end,
-            flush: Mutex::default(),
         }
     }
 
     /// Returns the stored keys of database 0, which is the only one of these clients.
     pub(super) fn namespace(&self) -> Namespace {
         self.directory.present().namespace(0)
-    }
-
-    /// Schedules the removal of all keys in `delay_s` seconds, in place of a pending one. It is lost if the
-    /// node stops before that.
-    pub(super) fn flush_later(&self, delay_s: u64) {
-        let node = Arc::clone(&self.node);
-        let task = tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_secs(delay_s)).await;
-            match flush(node.as_ref()).await {
-                Ok(keys) => tracing::info!(keys, "a delayed flush_all removed all keys"),
-                Err(failure) => {
-                    tracing::warn!(
-                        %failure,
-                        "a delayed flush_all has left keys; send it again"
-                    );
-                }
-            }
-        });
-        self.set_flush(Some(task.abort_handle()));
-    }
-
-    /// Sets the pending flush_all, and cancels the one before it.
-    pub(super) fn set_flush(&self, flush: Option<AbortHandle>) {
-        if let Some(before) = std::mem::replace(&mut *self.flush.lock(), flush) {
-            before.abort();
-        }
     }
 }
 

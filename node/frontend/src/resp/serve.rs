@@ -18,6 +18,7 @@ use crate::connection::protocol::{Accepted, ClientProtocol, Place};
 use crate::connection::{Connection, server, stopped};
 use crate::context::FrontEndContext;
 use crate::databases::abandoned::release_abandoned;
+use crate::databases::delayed::flush_when_due;
 use crate::node::Node;
 use crate::security::Held;
 
@@ -90,6 +91,7 @@ async fn with_duties(
         never = commands::follow_settings(state) => match never {},
         never = commands::watch_for_sentinel(state) => match never {},
         never = release_abandoned(state.node.as_ref()) => match never {},
+        never = flush_when_due(state.node.as_ref()) => match never {},
         never = note_stop => match never {},
         () = accept => {}
     }

@@ -4,6 +4,7 @@
 //! fault at the state that it needs, so any seed plays it. Each bug can be planted again, and its scene must
 //! then fail: that shows that the scene still reaches the mended code.
 
+mod all_keys;
 mod clocks;
 pub(super) mod cluster;
 mod crowds;
@@ -95,6 +96,9 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::EntryNodesRelay => subscribers::two_nodes_publish_while_the_broker_stops,
     DataBug::AcknowledgesUnsent => subscribers::node_is_cut_off_publishes_and_dies,
     DataBug::EventsDieSilently => subscribers::primary_dies_before_its_event_arrives,
+    DataBug::EventsPassBroker => subscribers::event_takes_a_slower_link_than_that_of_the_next_write,
+    DataBug::WalksBesideWriters => all_keys::clients_of_all_nodes_take_the_last_seat,
+    FrontEndBug::FlushFollowsItsTransaction => all_keys::node_dies_within_a_transaction_with_a_flush,
     DataBug::PauseIgnoresStartedWrites => subscribers::pause_meets_a_slow_write_and_a_later_node,
     DataBug::ConfirmsLoneWrite => lone_writes::follower_dies_before_scripts,
     DataBug::PauseKeepsNeededCopyOut => lone_writes::only_follower_is_cut_off_again_and_again,

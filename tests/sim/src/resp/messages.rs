@@ -3,7 +3,7 @@
 //!
 //! No message arrives twice, after a refusal, or before the write of its script. A subscriber that stays
 //! connected gets every acknowledged message, behind those that were acknowledged before it began. All such
-//! subscribers get one order. Only the events of different keys have none.
+//! subscribers get one order, also of the events.
 //!
 //! Version 6 of the peer protocol promises only the messages of senders that still run, each in its order.
 
@@ -201,7 +201,7 @@ impl Messages {
         let is_ordered = |number: &u64| self.sent.lock().get(number).is_some_and(|sent| !sent.is_old);
         let order_of = |heard: &Heard| {
             let order = Vec::from_iter(heard.messages.iter().copied().filter(is_ordered));
-            (heard.is_connected && !heard.of_events).then_some(order)
+            heard.is_connected.then_some(order)
         };
         let orders = Vec::from_iter(heard.iter().filter_map(|heard| order_of(&heard.lock())));
         for (one, other) in orders.iter().flat_map(|one| orders.iter().map(move |other| (one, other))) {

@@ -70,6 +70,8 @@ fn operator_finds_and_ends_a_pause_of_all_commands_and_no_abandoned_write_runs()
         };
         let status = ctl(&["status"]).await?;
         ensure!(status.contains("CLIENT PAUSE holds all commands"), "{status}");
+        let findings = ctl(&["doctor"]).await?;
+        ensure!(findings.contains("CLIENT PAUSE holds all commands"), "{findings}");
         ensure!(ctl(&["call", "CLIENT", "UNPAUSE"]).await?.contains("OK"));
         until_reply(&mut operator, "INFO clients", "connected_clients:1\r").await?;
         talk(&mut operator, &[("GET count", "null")])
@@ -97,5 +99,75 @@ fn pause_holds_a_node_that_restarts_and_its_memcached_port() {
         talk(&mut operator, &[("GET count", "null"), ("GET text", "null"), ("CLIENT UNPAUSE", "OK")])?;
         ensure!(lines.next().transpose()?.as_deref() == Some("STORED"));
         writer.read().map(drop)
+    });
+}
+
+#[test]
+fn scripts_and_transactions_that_count_keys_admit_no_more_than_their_limit() {
+    with_three(|addrs| {
+        let forms = [
+            "redis.call('DBSIZE') == 0",
+            "#redis.call('KEYS', 'seat*') == 0",
+            "#redis.call('SCAN', 0, 'COUNT', 1000)[2] == 0",
+            "not redis.call('RANDOMKEY')",
+        ];
+        let mut wires = connect(addrs)?;
+        for (round, is_free) in forms.iter().cycle().take(24).enumerate() {
+            let script = format!("if {is_free} then redis.call('SET', KEYS[1], 1) return 1 end return 0");
+            let is_script = round % 3 > 0;
+            for (node, wire) in wires.iter_mut().enumerate() {
+                let seat = format!("seat:{round}:{node}");
+                let script = ["EVAL", &script, "1", &seat].map(|word| word.as_bytes().to_vec());
+                let transaction = format!("MULTI\r\nDBSIZE\r\nSET {seat} 1\r\nEXEC\r\n").into_bytes();
+                // The second script lets both join a slice.
+                wire.send(&if is_script { encoded(&script.to_vec()).repeat(2) } else { transaction })?;
+            }
+            let mut replies = Vec::new();
+            for wire in &mut wires {
+                for _ in 0..if is_script { 2 } else { 4 } {
+                    replies.push(shown(&wire.read()?));
+                }
+            }
+            replies.retain(|reply| reply != "OK" && reply != "QUEUED");
+            replies.sort();
+            let expected = if is_script { "0,0,0,0,0,1" } else { "0 OK,1 OK,2 OK" };
+            ensure!(replies.join(",") == expected, "round {round}: {replies:?}");
+            talk(&mut wires[0], &[("FLUSHDB", "OK")])?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn transaction_that_only_lists_and_counts_sees_one_state_and_stops_no_writer() {
+    with_cluster(Builder::new(3).sync("never"), LIMIT, async |cluster| {
+        let addrs = cluster.addrs();
+        let mut wire = Wire::connect(&addrs[0])?;
+        talk(&mut wire, &[("SET new:job 1", "OK"), ("SET other 1", "OK")])?;
+        let epoch = |wire: &mut Wire| {
+            let status: serde_json::Value = serde_json::from_str(&ask(wire, "CASK.STATUS")?)?;
+            status["epoch"].as_u64().ok_or_else(|| anyhow::anyhow!("no epoch in {status}"))
+        };
+        let before = epoch(&mut wire)?;
+        let is_over = AtomicBool::new(false);
+        let work = |node, wire: &mut Wire| {
+            while node == 1 && !is_over.load(Ordering::Relaxed) {
+                talk(wire, &[("RENAME new:job done:job", "OK"), ("RENAME done:job new:job", "OK")])?;
+            }
+            let looked = (0..100).take_while(|_| node == 2).try_for_each(|_| {
+                let commands = ["KEYS new:*", "KEYS done:*", "DBSIZE", "GET other"];
+                talk(wire, &[("MULTI", "OK")])?;
+                talk(wire, &commands.map(|command| (command, "QUEUED")))?;
+                let reply = ask(wire, "EXEC")?;
+                ensure!(["new:job  2 1", " done:job 2 1"].contains(&&*reply), "{reply}");
+                Ok(())
+            });
+            is_over.fetch_or(node == 2, Ordering::Relaxed);
+            looked
+        };
+        block_in_place(|| on_each_node(&addrs, work))?;
+        let entries = epoch(&mut wire)? - before;
+        ensure!(entries < 50, "the monitor has caused {entries} entries of the topology log");
+        Ok(())
     });
 }

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use super::groups::Group;
 use super::handle::{Driver, PageList};
 use super::inputs::{Fetched, Mode, of_read, void};
 use super::plain::Outcomes;
+use super::walks::Walks;
 use super::work::{Body, Done, Output, Part, Work};
 use super::workspace::{Abort, REPLAYED, SharedWorkspace, Workspace};
 use crate::partition::{check_key_count, is_blind};
@@ -173,6 +175,7 @@ impl Attempt<'_> {
     pub(super) fn begin_round(&mut self, round: usize, origin: u128, hides: bool) {
         let mut workspace = self.workspace.lock();
         workspace.inputs.reads_guesses = round >= BLIND_ROUNDS;
+        workspace.is_later_round = round > 0;
         workspace.prepaid_bytes = self.group.members.iter().map(|member| member.work.bytes()).sum();
         workspace.begin(origin);
         workspace.inputs.patience = (self.group.is_shared() || hides).then(|| self.patience());
@@ -253,6 +256,7 @@ impl Attempt<'_> {
             return Ok(None);
         }
         let mut done = Done::default();
+        self.workspace.lock().walks = Walks::new(work.has_standstill.load(Ordering::Relaxed));
         for (place, part) in work.parts.iter().enumerate() {
             match part {
                 Part::Step(step) => {
@@ -271,6 +275,7 @@ impl Attempt<'_> {
             }
             tokio::task::coop::consume_budget().await;
         }
+        self.workspace.lock().check_walks(!done.messages.is_empty())?;
         work.receipt.iter().try_for_each(|receipt| self.check_delegated(receipt, &done))?;
         Ok(Some(done))
     }

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::attempt::{Attempt, Halt, KEY_TIME, ROUNDS_MAX, Results, messages_of, too_many_rounds};
 use super::locking::held;
 use super::plain::{Outcomes, outcomes_of};
+use super::workspace::Abort;
 use crate::route::commit::hold::Hold;
 use crate::route::commit::ordered::Ordered;
 use crate::route::commit::rounds::WAVE_KEYS;
@@ -57,6 +58,10 @@ impl Attempt<'_> {
         for round in 0..ROUNDS_MAX {
             self.begin_round(round, hold.origin(), hold.hides);
             let (results, abort) = self.evaluate(&mut count, &mut || hold.keep()).await;
+            // A wrong guess only costs a needless standstill, so its keys need no locks.
+            if let (Some(abort @ Abort::NeedsStandstill(_)), 1) = (&abort, self.group.members.len()) {
+                return Err(Halt::Aborted(abort.clone()));
+            }
             if let Some(from) = self.add_guesses().await? {
                 self.lock_further(&mut hold, from).await?;
                 if !self.read_locked(&mut hold, from)? {

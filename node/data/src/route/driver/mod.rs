@@ -4,7 +4,7 @@
 //! An [`attempt`] evaluates the parts in a [`workspace`]. That takes keys, [`pages`] and answers of other
 //! nodes from its [`inputs`], which reach the cluster through the driver's [`handle`]. An attempt runs
 //! [`locked`], after [`locking`] its keys. Lua and RESP stay outside: they are behind the trait [`Body`].
-//! Pieces on hot keys move to one node by [`delegation`].
+//! Pieces on hot keys move to one node by [`delegation`]. Commands on all keys are [`walks`].
 
 mod attempt;
 mod delegation;
@@ -19,11 +19,13 @@ mod plain;
 mod reserving;
 #[cfg(test)]
 mod tests;
+mod walks;
 mod work;
 mod workspace;
 
 pub use handle::Driver;
 pub(crate) use plain::request_path;
+pub use walks::{Execution, Stopper};
 pub(super) use work::Piece;
 pub use work::{Body, Done, Output, Part, Work};
 pub use workspace::{Abort, SharedWorkspace, Workspace};

@@ -1,6 +1,7 @@
 //! The entrance of the driver. Transactions of steps alone need it only if no single primary can execute
 //! them.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use caskade_base::exchange::{AnswerSender, Ticket, abandoned};
@@ -20,7 +21,6 @@ use crate::route::commit::permits::is_short;
 use crate::route::forward::router::Router;
 use crate::route::presence::Origin;
 use crate::shared::{Waiting, full};
-use crate::subscribers::batch::sent;
 
 pub(super) type Outcomes = Vec<Result<Outcome, ActionError>>;
 
@@ -42,7 +42,7 @@ impl Driver {
         {
             let message = |part| if let Part::Message(it) = part { Some(it) } else { None };
             let messages = Vec::from_iter(work.parts.into_iter().filter_map(message));
-            let receivers = sent(self.shared().announce(&messages, &[], false)).await?;
+            let receivers = self.shared().publish(&messages).await?;
             return Ok(Some(Done { receivers, ..Done::default() }));
         }
         let committer = &self.committer;
@@ -77,8 +77,17 @@ impl Driver {
 
     pub(super) async fn execute_locked(&self, work: Work) -> Ended {
         let work = Arc::new(work);
+        let stopper = match self.until_published(&work).await {
+            Err(Abort::NeedsStandstill(stopper)) => stopper,
+            ended => return ended,
+        };
+        work.has_standstill.store(true, Ordering::Relaxed);
+        stopper.in_standstill(Box::pin(self.until_published(&work))).await
+    }
+
+    async fn until_published(&self, work: &Arc<Work>) -> Ended {
         loop {
-            let mut done = self.order(Arc::clone(&work), Piece::default()).await?;
+            let mut done = self.order(Arc::clone(work), Piece::default()).await?;
             let Some(ordered) = done.as_mut().and_then(|done| done.ordered.take()) else { return Ok(done) };
             match ordered.fate().await {
                 Fate::Published => return Ok(done),
@@ -172,7 +181,7 @@ async fn execute(driver: &Driver, transaction: Transaction, origin: Origin) -> A
     match driver.execute_locked(work).await {
         Ok(done) => Ok(Outcome::Transaction(done.map(|done| done.outcomes))),
         Err(Abort::Failed(failure)) => Err(failure),
-        // Only a body gives one.
-        Err(Abort::Reply(_)) => Err(ActionError::Impossible.into()),
+        // Only a body gives these.
+        Err(Abort::Reply(_) | Abort::NeedsStandstill(_)) => Err(ActionError::Impossible.into()),
     }
 }

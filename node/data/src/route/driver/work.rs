@@ -84,6 +84,8 @@ pub struct Work {
     pub late_parts: Option<LateParts>,
     /// Its place if it has to wait for memory.
     pub arrival: caskade_base::pool::Arrival,
+    /// Whether all other clients are stopped while it runs.
+    pub has_standstill: AtomicBool,
     /// Its receipt, if it is the piece of another node.
     pub receipt: Option<Box<caskade_kv::Once>>,
 }

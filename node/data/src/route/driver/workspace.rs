@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::handle::Driver;
 use super::inputs::{Fetched, Inputs, Mode, of_read, void};
+use super::walks::{Stopper, Walks};
 use crate::route::commit::two_phase::UNNUMBERED;
 
 /// Origin of the tree ids of a draft whose records are not written, because a primary repeats its steps.
@@ -38,6 +39,8 @@ pub enum Abort {
     Failed(Failure),
     /// Nothing was done, and a body has given this error reply.
     Reply(Bytes),
+    /// Nothing was done, because its walks need a standstill. [`Driver::execute`] never returns this.
+    NeedsStandstill(Arc<dyn Stopper>),
 }
 
 impl From<Failure> for Abort {
@@ -65,6 +68,9 @@ pub struct Workspace {
     pub(super) shown_us: Option<u64>,
     /// The stored databases that the parts so far have emptied; `None` stands for all.
     pub(super) flushed: Vec<Option<u16>>,
+    pub(super) walks: Walks,
+    /// Whether an earlier round of its attempt may have added locks.
+    pub(super) is_later_round: bool,
     /// Length of `replay` before the present body.
     saved: usize,
     /// Number of the writing steps and messages of the present run.
@@ -91,6 +97,8 @@ impl Workspace {
             has_writing_step: false,
             shown_us: None,
             flushed: Vec::new(),
+            walks: Walks::default(),
+            is_later_round: false,
             saved: 0,
             effects: 0,
             random: 0,
@@ -115,6 +123,7 @@ impl Workspace {
         self.shown_us = None;
         self.messages.clear();
         self.flushed.clear();
+        self.walks = Walks::default();
         (self.aborted, self.inputs.lack, self.reply_bytes) = (None, None, 0);
     }
 
@@ -254,12 +263,10 @@ impl Workspace {
     }
 
     fn remove(&mut self, key: Bytes) {
-        let (step, changes) = (Step::One(Operation { key, action: Action::Delete }), self.draft.changes());
+        // This deletion has no event. A flush runs under locks, so no primary repeats it.
+        let step = Step::One(Operation { key, action: Action::DeleteUntil(u64::MAX) });
         // It reads no page and creates no bytes, so it cannot fail.
         drop(self.apply(&step));
-        if self.draft.changes() != changes {
-            self.record(step);
-        }
     }
 
     /// Empties a database. A key that no part has written is removed when a step first names it.
@@ -305,6 +312,11 @@ impl Workspace {
     /// Returns whether the steps see an entry as expired.
     pub fn has_expired(&self, entry: &Entry) -> bool {
         self.draft.has_expired(entry.expiry_ms)
+    }
+
+    /// Returns the cluster time of a stored expiry.
+    pub fn due_ms(&self, expiry_ms: u64) -> u64 {
+        self.inputs.driver.shared().correction().due_ms(expiry_ms)
     }
 
     /// Returns the cluster time that the steps see, in milliseconds since 1970.

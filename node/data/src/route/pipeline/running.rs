@@ -224,7 +224,7 @@ impl Running {
                 steps.end(match done {
                     Ok(done) => Ok(Outcome::Transaction(Some(done.outcomes))),
                     Err(Abort::Failed(failure)) => Err(failure),
-                    Err(Abort::Reply(_)) => Err(ActionError::Impossible.into()),
+                    Err(Abort::Reply(_) | Abort::NeedsStandstill(_)) => Err(ActionError::Impossible.into()),
                 });
                 failure
             }
@@ -360,6 +360,9 @@ impl Running {
             if self.items.len() != before || done.is_ok() {
                 return Ok(());
             }
+        }
+        if *count == 1 && matches!(done, Err(Abort::NeedsStandstill(_))) {
+            return Box::pin(self.alone()).await;
         }
         let done = done.inspect_err(|abort| {
             if let Some(Item { what: What::Script(_, sender), .. }) = self.items.pop_front_if(|_| *count == 1)

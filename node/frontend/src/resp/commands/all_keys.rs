@@ -2,6 +2,8 @@
 //!
 //! In a transaction or a script they see the effects of the commands before them (see `walk`).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use caskade_base::databases::{Namespace, name_of};
 use caskade_commands::spec::flags;
@@ -13,6 +15,7 @@ use super::command::Command;
 use super::context::{Context, Handled, Within, later};
 use super::databases;
 use super::errors::{integer, syntax_error};
+use super::stopping::ClientStopper;
 use super::walk::Walk;
 use crate::databases::flush::flush;
 use crate::resp::encoder::Encoder;
@@ -38,11 +41,19 @@ fn walk_of(context: &Context<'_>) -> Walk {
     let listing = Listing { namespace: context.client.database.namespace(), type_flags: None };
     let (bytes_max, pool) = (limits.message_bytes_max(), limits.pool.clone());
     let has_locks = context.within.is_some();
+    let listed = match context.within {
+        Some(Within::Transaction(collected)) => Some(Arc::clone(&collected.lock().listed)),
+        _ => None,
+    };
+    let numbering = Arc::clone(context.client.database.numbering());
+    let stopper = ClientStopper { node: Arc::clone(&context.server.node), numbering };
     Walk {
         reach: context.server.reach(),
         plane,
         listing,
-        pattern: None,
+        patterns: Vec::new(),
+        listed,
+        stopper: Arc::new(stopper),
         vacant: None,
         bytes_max,
         pool,
@@ -84,7 +95,7 @@ pub(super) fn scan(context: &mut Context<'_>, args: Args<'_>) -> Handled {
             let given = usize::try_from(integer(value)?).ok().filter(|count| *count > 0);
             count = given.ok_or_else(syntax_error)?.min(SCAN_COUNT_MAX);
         } else if is("match") {
-            walk.pattern = (value != b"*").then(|| args.bytes(index + 1));
+            walk.patterns = Vec::from_iter((value != b"*").then(|| args.bytes(index + 1)));
         } else if is("type") {
             walk.listing.type_flags = Some(flags_of_type(value));
         } else if is("nodes") && value.eq_ignore_ascii_case(b"all") {
@@ -124,7 +135,10 @@ fn write_names(page: ScanPage, to: &mut Encoder<'_>) {
 
 /// `KEYS pattern`
 pub(super) fn keys(context: &mut Context<'_>, args: Args<'_>) -> Handled {
-    let walk = Walk { pattern: Some(args.bytes(1)), ..walk_of(context) };
+    let walk = Walk { patterns: vec![args.bytes(1)], ..walk_of(context) };
+    if let Some(listed) = &walk.listed {
+        listed.lock().push((walk.listing.namespace, args.bytes(1)));
+    }
     match context.within {
         None => later(context, walk.all(), write_names),
         Some(within) => within.read(context, move |workspace| walk.all_in(workspace), write_names),

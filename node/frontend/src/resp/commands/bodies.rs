@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_base::pool::Grant;
 use caskade_data::{Abort, Body, Output, SharedWorkspace, Workspace};
+use caskade_kv::ActionError;
 use futures::future::BoxFuture;
 
 use crate::monitor::ScriptLines;
@@ -90,6 +91,7 @@ impl From<Abort> for Refusal {
         match abort {
             Abort::Failed(failure) => Self::of_write(&failure),
             Abort::Reply(text) => Self(text.to_vec().into()),
+            Abort::NeedsStandstill(_) => Self::of_write(&ActionError::Impossible.into()),
         }
     }
 }

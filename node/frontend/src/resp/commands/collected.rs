@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::bodies;
-use crate::databases::flush;
+use super::stopping::execute_with_flush;
+use super::walk::Listed;
 use crate::monitor::ScriptLines;
 use crate::resp::reply::{Later, Refusal, abandoned_task};
 use crate::resp::state::ServerState;
@@ -38,6 +39,7 @@ pub(in crate::resp) struct Collected {
     counts: Vec<oneshot::Sender<u64>>,
     /// If it has a flush: the numbering of its stored keys, and the result.
     flushed: Option<(Arc<Numbering>, Flushed)>,
+    pub(super) listed: Listed,
     /// See [`REVIEWED_MAX`].
     reviewed: usize,
     /// Of the newest body, until its command takes it.
@@ -154,31 +156,4 @@ impl Collected {
         }
         Ok(())
     }
-}
-
-/// Executes a transaction and its flushes in one standstill, so that other clients see them as one step.
-async fn execute_with_flush(
-    server: &ServerState,
-    work: Work,
-    numbering: &Numbering,
-    flushed: &Flushed,
-) -> Result<Option<Done>, Refusal> {
-    let flushes =
-        work.parts.iter().filter_map(|it| if let Part::Flush(stored) = it { Some(*stored) } else { None });
-    let stored = flushes.collect();
-    let standstill = flush::prepare(server.node.as_ref()).await?;
-    let executed = match standstill.numbering().databases == numbering.databases {
-        true => standstill.during(server.driver.execute(work)).await,
-        false => {
-            Err(Failure::Refused("the databases have just changed; nothing was done; retry".into()).into())
-        }
-    };
-    match &executed {
-        Ok(Some(done)) => {
-            let result = flush::conclude(standstill, stored, &done.written).await;
-            flushed.get_or_init(|| result.map(drop).map_err(|failure| Refusal::of_write(&failure)));
-        }
-        _ => standstill.end().await,
-    }
-    Ok(executed?)
 }

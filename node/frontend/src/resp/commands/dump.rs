@@ -43,6 +43,11 @@ pub(super) fn restore(context: &mut Context<'_>, args: Args<'_>) -> Handled {
         None if payload::input(&dump).is_some() => return Ok(context.call(RESTORE.call(words))),
         None => return Err(DAMAGED.into()),
     };
+    // Only the pure command has the event `restore`. The action also replaces a damaged record.
+    let plane = &context.server.plane;
+    if plane.notifications().classes().select_any() && plane.state().uses_protocol_7() {
+        return Ok(context.call(RESTORE.call(words)));
+    }
     let condition = if replace { Condition::Always } else { Condition::Absent };
     let expiry = deadline.map_or(ExpiryPolicy::Clear, ExpiryPolicy::Until);
     let action = Action::Set { value, user_flags, expiry, condition, return_old: false };

@@ -64,6 +64,7 @@ mod several;
 mod sort;
 mod sources;
 mod stage;
+mod stopping;
 mod strings;
 mod switch;
 mod table;

@@ -221,13 +221,14 @@ pub(super) fn mset(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     if args.len().is_multiple_of(2) {
         return Err(wrong_arity("mset"));
     }
-    // If a key is given twice, its last value counts. Only that one is written, because the two writes would
-    // race.
+    // If a key is given twice, its last value counts. Writes that run key by key would race, so each write
+    // of the key has that value. The earlier ones only give their events.
+    let has_events = context.server.plane.notifications().classes().select_any();
     let last: HashMap<&[u8], usize> =
         (1..args.len()).step_by(2).map(|index| (args.get(index), index)).collect();
-    let operations = (1..args.len())
-        .step_by(2)
-        .filter(|index| last.get(args.get(*index)) == Some(index))
-        .map(|index| Operation { key: args.bytes(index), action: plain(args.bytes(index + 1)) });
+    let operations = (1..args.len()).step_by(2).filter_map(|index| {
+        let last = last.get(args.get(index)).filter(|last| has_events || **last == index)?;
+        Some(Operation { key: args.bytes(index), action: plain(args.bytes(last + 1)) })
+    });
     several::start(context, operations.collect(), Gather::Ok)
 }

@@ -1,6 +1,7 @@
 //! Lists and counts the keys of a database: as they are stored, or as a transaction has left them so far.
 //!
-//! A transaction sees its own writes over the stored keys, which it does not lock. Invariant: all runs of a
+//! A transaction sees its own writes over the stored keys, which it does not lock. It notes each walk in its
+//! workspace, so that the driver stops the other clients if necessary (rule R37). Invariant: all runs of a
 //! script get the same stored keys for the same question, so a repeated run finds the keys of the first one.
 
 use std::sync::Arc;
@@ -10,9 +11,10 @@ use caskade_api::glob;
 use caskade_base::databases::{Namespace, name_of};
 use caskade_base::id::Partition;
 use caskade_base::pool::{Grant, Pool, Share};
-use caskade_data::{Listing, Plane, Reach, Workspace, memory_of_keys as memory_of};
+use caskade_data::{Listing, Plane, Reach, Stopper, Workspace, memory_of_keys as memory_of};
 use caskade_kv::collection::Kind;
 use caskade_kv::{CURSOR_MAX, Entry, Failure, ScanPage};
+use parking_lot::Mutex;
 
 use super::bodies::abort;
 use crate::resp::reply::{Refusal, Room};
@@ -32,13 +34,20 @@ fn keep(mut page: ScanPage, memory: Grant) -> ScanPage {
     page
 }
 
+/// The globs of all KEYS of a MULTI, with their databases. One census answers those of a database.
+pub(super) type Listed = Arc<Mutex<Vec<(Namespace, Bytes)>>>;
+
 /// A selection of the keys of one database. Its functions return stored keys.
 #[derive(Clone)]
 pub(super) struct Walk {
     pub(super) plane: Arc<Plane>,
     pub(super) reach: Reach,
     pub(super) listing: Listing,
-    pub(super) pattern: Option<Bytes>,
+    /// The globs of which a key must match one, unless there are none.
+    pub(super) patterns: Vec<Bytes>,
+    /// Set within a MULTI.
+    pub(super) listed: Option<Listed>,
+    pub(super) stopper: Arc<dyn Stopper>,
     /// The partitions that it skips, if they are known.
     pub(super) vacant: Option<Vec<Partition>>,
     /// Upper bound of the bytes of one list.
@@ -75,17 +84,22 @@ impl Walk {
 
     /// Returns all selected keys of one state, as one page.
     pub(super) async fn all(self) -> Result<ScanPage, Refusal> {
-        let pattern = self.pattern.clone().unwrap_or(Bytes::from_static(b"*"));
+        Ok(self.all_and_count().await?.0)
+    }
+
+    /// Returns the same, and the number of all keys of the database in that state. It needs a glob.
+    async fn all_and_count(self) -> Result<(ScanPage, u64), Refusal> {
+        let patterns = self.patterns.clone();
         let walk = |vacant| Self { vacant, ..self.clone() }.all_pages();
-        let listed = self.plane.walker().list_at_once((self.reach, self.listing.namespace, pattern), walk);
-        let ((mut all, mut memory), changed) = Box::pin(listed).await?;
+        let listed = self.plane.walker().list_at_once((self.reach, self.listing.namespace, patterns), walk);
+        let ((mut all, mut memory), changed, count) = Box::pin(listed).await?;
         all.keys.retain(|key| !changed.contains_key(key));
         all.keys.extend(
             changed.into_iter().filter(|(key, is_live)| *is_live && self.has_name(key)).map(|it| it.0),
         );
         Room::new(self.bytes_max).take_all(&all.keys)?;
         memory.set(memory_of(&all.keys));
-        Ok(keep(all, memory))
+        Ok((keep(all, memory), count))
     }
 
     /// Returns the selected keys of all pages, and their memory.
@@ -131,14 +145,34 @@ impl Walk {
         Ok(search.found)
     }
 
-    /// Returns [`Walk::page`] for a transaction. The keys that it has created are on the first page.
+    /// Returns [`Walk::page`] for a transaction. An iteration that begins in it and goes on or ends there is
+    /// atomic with it. A lone page promises only that the keys which the transaction uses exist.
     pub(super) fn page_in(
         &self,
         workspace: &mut Workspace,
         cursor: u64,
         limit: usize,
     ) -> Result<ScanPage, Refusal> {
-        let mut page = self.ask(workspace, Some((cursor, limit)), self.clone().page(cursor, limit))?;
+        if workspace.continues_scan(cursor) {
+            workspace.note_walk(b"first page", &self.stopper);
+            workspace.note_walk(b"further page", &self.stopper);
+        }
+        let page = self.unnoted_page_in(workspace, cursor, limit)?;
+        if cursor == 0 && page.next == 0 {
+            workspace.note_walk(self.question(Some((cursor, limit))).as_bytes(), &self.stopper);
+        }
+        Ok(page)
+    }
+
+    /// Returns a page for a transaction. The keys that it has created are on the first page.
+    fn unnoted_page_in(
+        &self,
+        workspace: &mut Workspace,
+        cursor: u64,
+        limit: usize,
+    ) -> Result<ScanPage, Refusal> {
+        let stored = self.clone().page(cursor, limit);
+        let (mut page, _) = self.ask(workspace, Some((cursor, limit)), async { Ok((stored.await?, 0)) })?;
         let is_listed = |entry: Option<&Entry>| self.is_listed(entry, workspace);
         // Also a key that only reads as absent is left out: a loop that deletes all listed keys must end.
         page.keys.retain(|key| workspace.state(key).is_none_or(is_listed));
@@ -150,7 +184,8 @@ impl Walk {
 
     /// Returns [`Walk::all`] for a transaction.
     pub(super) fn all_in(&self, workspace: &mut Workspace) -> Result<ScanPage, Refusal> {
-        let mut all = self.ask(workspace, None, self.clone().all())?;
+        let (mut all, _) = self.census_in(workspace)?;
+        all.keys.retain(|key| self.has_name(key));
         let is_listed = |entry: Option<&Entry>| self.is_listed(entry, workspace);
         all.keys.retain(|key| !workspace.has_written(key) && workspace.state(key).is_none_or(is_listed));
         all.keys.extend(self.written(workspace));
@@ -159,11 +194,7 @@ impl Walk {
 
     /// Returns [`Walk::count`] for a transaction.
     pub(super) fn count_in(&self, workspace: &mut Workspace) -> Result<u64, Refusal> {
-        let (stored, count) = (self.listing.namespace.stored, self.clone().count());
-        let all = match workspace.is_flushed(stored) {
-            true => 0,
-            false => *workspace.ask(format!("count {stored}").as_bytes(), async { Ok((count.await?, 0)) })?,
-        };
+        let (_, all) = self.census_in(workspace)?;
         let replaced =
             workspace.written().filter(|key| self.has_name(key) && workspace.stored(key).is_some());
         Ok(all.saturating_sub(replaced.count() as u64) + self.written(workspace).count() as u64)
@@ -171,27 +202,48 @@ impl Walk {
 
     /// Returns [`Walk::any`] for a transaction.
     pub(super) fn any_in(&self, workspace: &mut Workspace, random: u64) -> Result<Option<Bytes>, Refusal> {
+        workspace.note_walk(format!("any {random}").as_bytes(), &self.stopper);
         let mut search = Search::new(random);
         while let Some(cursor) = search.cursor {
-            search.advance(self.page_in(workspace, cursor, SAMPLE_KEYS)?);
+            search.advance(self.unnoted_page_in(workspace, cursor, SAMPLE_KEYS)?);
         }
         Ok(search.found)
     }
 
-    /// Returns the stored keys of a page, or of all pages. A failure aborts the transaction.
+    /// Returns the stored keys that the KEYS of a MULTI or this one list, and the number of all stored keys.
+    fn census_in(&self, workspace: &mut Workspace) -> Result<(ScanPage, u64), Refusal> {
+        let mut walk = self.clone();
+        if let Some(listed) = &self.listed {
+            let is_here = |(namespace, _): &&(Namespace, Bytes)| *namespace == self.listing.namespace;
+            walk.patterns = listed.lock().iter().filter(is_here).map(|(_, glob)| glob.clone()).collect();
+        }
+        workspace.note_walk(walk.question(None).as_bytes(), &self.stopper);
+        walk.clone().ask(workspace, None, async move {
+            match walk.patterns.is_empty() {
+                true => Ok((ScanPage::default(), walk.count().await?)),
+                false => walk.all_and_count().await,
+            }
+        })
+    }
+
+    /// Returns the name of a page, or of the census.
+    fn question(&self, page: Option<(u64, usize)>) -> String {
+        format!("list {:?}", (self.reach, self.listing, &self.patterns, page))
+    }
+
+    /// Returns the stored keys of a page or of the census, and their count. A failure aborts the transaction.
     fn ask(
         &self,
         workspace: &mut Workspace,
         page: Option<(u64, usize)>,
-        list: impl Future<Output = Result<ScanPage, Refusal>> + Send + 'static,
-    ) -> Result<ScanPage, Refusal> {
+        list: impl Future<Output = Result<(ScanPage, u64), Refusal>> + Send + 'static,
+    ) -> Result<(ScanPage, u64), Refusal> {
         if workspace.is_flushed(self.listing.namespace.stored) {
-            return Ok(ScanPage::default());
+            return Ok((ScanPage::default(), 0));
         }
-        let question = format!("list {:?}", (self.reach, self.listing, &self.pattern, page));
-        let listed = workspace.ask(question.as_bytes(), async {
+        let listed = workspace.ask(self.question(page).as_bytes(), async {
             let listed = list.await;
-            let keys = listed.iter().flat_map(|page| &page.keys);
+            let keys = listed.iter().flat_map(|(page, _)| &page.keys);
             let bytes = keys.map(|key| size_of::<Bytes>() + key.len()).sum();
             Ok((listed, bytes))
         })?;
@@ -206,7 +258,8 @@ impl Walk {
 
     fn has_name(&self, key: &[u8]) -> bool {
         Namespace::of(key) == Some(self.listing.namespace)
-            && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name_of(key), false))
+            && (self.patterns.is_empty()
+                || self.patterns.iter().any(|it| glob::matches(it, name_of(key), false)))
     }
 
     fn is_listed(&self, entry: Option<&Entry>, workspace: &Workspace) -> bool {

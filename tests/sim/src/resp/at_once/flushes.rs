@@ -81,7 +81,7 @@ pub(super) async fn play_with_failure(scene: &AtOnce) -> Result<(), String> {
             while !round.is_committed() && round.replies.lock().is_none() {
                 sleep(Duration::from_millis(2)).await;
             }
-            dawdle(rng, 40).await;
+            dawdle(rng, if command == TRANSACTION { 400 } else { 40 }).await;
             // So that the fault meets deletions on their way.
             while !round.has_writes_in_flight(node) && round.replies.lock().is_none() {
                 sleep(Duration::from_millis(1)).await;
@@ -167,8 +167,7 @@ impl<'a> Round<'a> {
         let mut wire = scene.connect(rng, self.database).await;
         loop {
             let has_ended = self.replies.lock().is_some();
-            // A failure between a transaction and its flush can leave the old keys.
-            let look = match scene.is_calm() && rng.random() {
+            let look = match rng.random() {
                 true => "GET generation".to_owned(),
                 false => format!("INCR old{}", rng.random_range(0..COUNTERS)),
             };
@@ -233,7 +232,7 @@ impl<'a> Round<'a> {
             return Err(format!("{command} has deleted {key}, which was written after a client had seen it"));
         }
         let (has_generation, old) = (values[0] != Reply::Nil, count_old(&Reply::List(values)));
-        if self.has_given_up() || old == COUNTERS && !is_done && written.is_empty() {
+        if self.has_given_up() || old == COUNTERS && !is_done && !has_generation && written.is_empty() {
             return Ok(());
         }
         demand(old == 0, || format!("{old} of {COUNTERS} old keys have outlived {command}"))?;

@@ -15,7 +15,9 @@ use crate::resp::wire::{PAUSE, any, dawdle};
 const DATABASE: u16 = 1;
 const JOBS: usize = 20;
 const WORKERS: usize = 4;
-const MONITORS: [&str; 3] = ["DBSIZE", "DBSIZE", "KEYS *:*"];
+const MONITORS: [&str; 4] = ["DBSIZE", "DBSIZE", "KEYS *:*", "MULTI; KEYS n*:*; KEYS [rd]*:*; EXEC"];
+/// The same with a write, which needs a standstill (rule R37).
+const AUDITOR: &str = "MULTI; KEYS n*:*; SET created 1; KEYS [rd]*:*; EXEC";
 /// Time of each message and sync while the renames are counted.
 const DELAY: Duration = Duration::from_millis(3);
 /// Least time for which the workers run, alone or beside the monitors.
@@ -30,7 +32,7 @@ pub(super) async fn play(scene: &AtOnce) -> Result<(), String> {
     let commands =
         [lines(&format!("SELECT {DATABASE}")), vec![crate::resp::reply::eval(&once, "0")]].concat();
     scene.site.insist(&mut scene.rng(), &commands).await?;
-    run_phase(scene, &MONITORS).await?;
+    run_phase(scene, &[&MONITORS[..], &[AUDITOR]].concat()).await?;
     if !scene.is_calm() {
         return Ok(());
     }
@@ -104,7 +106,7 @@ async fn watch(scene: &AtOnce, mut rng: StdRng, command: &str, end: Instant) -> 
             }
             None => sleep(PAUSE).await,
         }
-        dawdle(&mut rng, 10).await;
+        dawdle(&mut rng, if command == AUDITOR { 500 } else { 10 }).await;
     }
     Ok(())
 }

@@ -196,6 +196,28 @@ pub(super) async fn primary_dies_before_its_event_arrives(
     demand_silence("a subscriber of no events", &mut bystander).await
 }
 
+pub(super) async fn event_takes_a_slower_link_than_that_of_the_next_write(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.notify_keyspace_events = events_of_strings();
+    let cluster = SceneCluster::form(rng, traces, 3, settings).await?;
+    let (first, [slow, quick]) = cluster.key_beside_coordinator();
+    let listening = cluster.coordinator();
+    let mut keys = (0..).map(|number| format!("second{number}"));
+    let second = keys.find(|key| cluster.site.copies_of(key).1 == [quick, slow]).unwrap_or_default();
+    let mut subscriber = subscribe(&cluster, listening, "PSUBSCRIBE __keyspace*").await?;
+    let network = cluster.world().network.clone();
+    network.fix_delay(Duration::from_millis(1));
+    cluster.world().nodes.iter().for_each(|node| node.speed.fix(Duration::from_millis(1)));
+    network.delay_link(cluster.id(slow), cluster.id(listening), 20 * ONE_WAY);
+    cluster.ask(slow, &format!("SET {first} 1")).await?;
+    cluster.ask(quick, &format!("SET {second} 1")).await?;
+    let event = format!("{:?}", subscriber.read().await);
+    demand(event.contains(&format!(":{first}")), || format!("the first event is {event}"))
+}
+
 /// Repeats a command until it is acknowledged, because the log loses some of its answers.
 async fn insist(cluster: &SceneCluster, node: usize, command: &str) -> Result<(), String> {
     for _ in 0..8 {
