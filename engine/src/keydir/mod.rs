@@ -17,6 +17,7 @@ mod tables;
 mod timers;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 
@@ -44,6 +45,9 @@ use crate::stats::{PartitionStats, SpaceStats};
 
 /// Number of keys to prefetch together: a processor can wait for about so many cache misses at once.
 pub const PREFETCH_GROUP: usize = 16;
+
+/// Length above which a record counts as large.
+const LARGE_RECORD_BYTES: u32 = 1 << 20;
 
 /// Seed of [`position_of`]; changing it would change the order in which all nodes list keys.
 const POSITION_SEED: u64 = 0x6361_736b_6164_6531;
@@ -106,6 +110,8 @@ struct Slice {
     /// Entries in the order of their versions, if the partition is large and its changes are read.
     newer: Option<Box<Newer>>,
     timers: Timers,
+    /// The number of the live records of each length above [`LARGE_RECORD_BYTES`].
+    large: BTreeMap<u32, i64>,
 }
 
 impl Slice {
@@ -136,6 +142,15 @@ impl Slice {
         let digest = digest_of(entry.position, entry.version());
         stats.digest =
             if sign > 0 { stats.digest.wrapping_add(digest) } else { stats.digest.wrapping_sub(digest) };
+        if entry.location().len > LARGE_RECORD_BYTES {
+            self.count_large(entry.location().len, sign);
+        }
+    }
+
+    #[cold]
+    fn count_large(&mut self, len: u32, sign: i64) {
+        *self.large.entry(len).or_default() += sign;
+        self.large.retain(|_, count| *count != 0);
     }
 }
 
@@ -239,6 +254,11 @@ impl Keydir {
             totals.digest = totals.digest.wrapping_add(stats.digest);
         }
         totals
+    }
+
+    /// Returns the length of the largest live record; 0 if none is large.
+    pub(crate) fn largest_record_bytes(&self) -> u32 {
+        self.slices.iter().filter_map(|slice| slice.lock().large.keys().last().copied()).max().unwrap_or(0)
     }
 
     /// Begins to load the entries of these positions into the processor's cache.

@@ -614,6 +614,11 @@ impl Store {
         self.0.stats()
     }
 
+    /// Returns the bytes of the largest live record; 0 if none exceeds 1 MiB. Locks each partition in turn.
+    pub fn largest_record_bytes(&self) -> u64 {
+        self.0.keydir.largest_record_bytes().into()
+    }
+
     /// Returns the figures of all data files, the oldest first.
     pub fn data_files(&self) -> Vec<DataFileStats> {
         self.0.data_files()
