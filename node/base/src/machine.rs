@@ -1,5 +1,6 @@
 //! Resources of the machine that this process uses: memory and open files.
 
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -30,6 +31,14 @@ pub fn allow_huge_pages(allows: bool) {
 /// Returns whether this process has a limit of its address space, and lets further threads save it then.
 pub fn fit_address_space() -> bool {
     getrlimit(Resource::As).current.inspect(|_| platform::save_address_space()).is_some()
+}
+
+/// Unsent bytes from which on the socket of a client accepts no more. The kernel would take 4 MiB.
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
+/// Bounds the kernel's memory for a client that does not read. Bytes on their way to the client do not count.
+pub fn bound_unsent(socket: &impl AsFd) {
+    platform::bound_unsent(socket, UNSENT_BYTES_MAX);
 }
 
 static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);

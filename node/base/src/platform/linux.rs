@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 use rustix::fs::FallocateFlags;
@@ -74,6 +75,11 @@ pub(crate) fn save_address_space() {
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
     }
+}
+
+/// Lets a TCP socket accept further bytes only while it has fewer unsent ones. A refusal costs only memory.
+pub(crate) fn bound_unsent(socket: &impl AsFd, bytes: u32) {
+    drop(socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes));
 }
 
 /// Lowers the priority of this thread, whose wake-ups then preempt no other. A refusal costs only speed.

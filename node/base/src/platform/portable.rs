@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
@@ -55,6 +56,9 @@ pub(crate) fn allow_huge_pages(_allows: bool) {}
 
 /// Does nothing: only the GNU C library reserves much of it.
 pub(crate) fn save_address_space() {}
+
+/// Does nothing: outside Linux, `TCP_NOTSENT_LOWAT` does not bound what a socket accepts.
+pub(crate) fn bound_unsent(_socket: &impl AsFd, _bytes: u32) {}
 
 /// Keeps the thread's priority: outside Linux, `setpriority` would slow the whole process down.
 pub(crate) fn give_way() {}

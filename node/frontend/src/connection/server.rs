@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use caskade_base::machine::OPERATOR_CONNECTIONS;
+use caskade_base::machine::{OPERATOR_CONNECTIONS, bound_unsent};
 use caskade_base::supervise::contained;
 use futures::FutureExt as _;
 use futures::future::Either;
@@ -40,6 +40,10 @@ const SHORT_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 const SHORT_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// Maximum reads of a rejected client's input, which is dropped.
 const UNREAD_READS_MAX: usize = 64;
+/// Receive buffer of a client's socket, which Linux doubles. It would else grow to 6 MiB or more.
+const RECEIVE_BYTES_MAX: usize = 128 << 10;
+/// Size of the pool from which on the kernel sizes that buffer, which is faster for distant clients.
+const ROOMY_POOL_BYTES: u64 = 2 << 30;
 
 /// Serves the clients of one protocol on `listener` until `stopping` is `true` or its sender is dropped. Then
 /// waits at most [`STOP_TIMEOUT`] for the connections to end.
@@ -161,6 +165,11 @@ impl<P: ClientProtocol> Acceptor<P> {
             }
             return;
         };
+        bound_unsent(stream.tcp());
+        if limits.pool.size() < ROOMY_POOL_BYTES {
+            // A refusal costs only memory.
+            drop(SockRef::from(stream.tcp()).set_recv_buffer_size(RECEIVE_BYTES_MAX));
+        }
         let prepared = self.port.prepare(stream.tcp()).and_then(|()| {
             // Leaves this runtime for that of the client thread.
             match stream {

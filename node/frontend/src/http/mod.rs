@@ -93,6 +93,7 @@ async fn accept(site: Arc<Site>, listener: TcpListener, mut stopping: watch::Rec
             Some(_) = connections.join_next() => {}
             (place, accepted) = accepted => match accepted {
                 Ok((stream, peer)) => {
+                    caskade_base::machine::bound_unsent(&stream);
                     let site = Arc::clone(&site);
                     connections.spawn(contained(async move {
                         let _place = place;
