@@ -7,6 +7,9 @@ pub const RECORD_MEMORY_BYTES: u64 = 40;
 /// Time for which a crash counts as recent, in seconds.
 pub const RECENT_CRASH_S: u64 = 900;
 
+/// Percentage of the limit up to which copies that return may add keys.
+const RETURN_PERCENT: u64 = 95;
+
 /// The remedy for a node that is short of memory.
 pub const FREE_MEMORY: &str = "delete keys, add a node, or restart the node with more memory (memory_limit)";
 /// The remedy for copies that do not fit.
@@ -23,7 +26,7 @@ pub enum MemoryState {
     Low,
     /// Writes that add data to its copies get `OOM`.
     Full,
-    /// Copies that return wait, too.
+    /// Copies that return wait, too, unless their additional keys fit.
     Critical,
 }
 
@@ -74,6 +77,14 @@ pub struct MemoryUses {
 }
 
 impl Pressure {
+    /// Returns the memory that copies may take which catch up after an absence, in bytes.
+    pub fn memory_for_returns(&self) -> u64 {
+        match self.memory_limit_bytes {
+            0 => u64::MAX,
+            limit => (limit / 100 * RETURN_PERCENT).saturating_sub(self.memory_used_bytes),
+        }
+    }
+
     /// Returns the memory that new copies may take, in bytes.
     pub fn memory_for_copies(&self) -> u64 {
         match self.memory_limit_bytes {

@@ -216,19 +216,22 @@ impl Copier {
         Ok(digests)
     }
 
-    /// Asks for the room of a new copy. One that returns brings deletions too, and must not wait for these.
-    async fn reserve(&self, DueCopy { partition, term, node, .. }: DueCopy) -> Result<(), CopyError> {
+    /// Asks for the room of a copy. One that returns brings deletions too, so it asks only a node whose
+    /// memory is critical, and only for the keys that it adds.
+    async fn reserve(&self, copy: DueCopy) -> Result<(), CopyError> {
+        let DueCopy { partition, term, node, .. } = copy;
         let state = self.shared.state();
         let stats = self.shared.engine.partition_stats(partition);
         let replica = state.partition(partition).and_then(|entry| entry.replica(node));
         let is_new = replica.is_some_and(|it| {
             it.unmerged.is_none() && (it.assigned == it.syncing_since || it.stand_in.is_some())
         });
-        if !is_new || stats.live_keys == 0 {
+        if !is_new && !self.is_critical(copy) || stats.live_keys == 0 {
             return Ok(());
         }
         let transfers = Transfers::new(&self.cells);
-        let asked = BulkAction::Reserve { bytes: stats.live_bytes, records: stats.live_keys };
+        let bytes = if is_new { stats.live_bytes } else { 0 };
+        let asked = BulkAction::Reserve { bytes, records: stats.live_keys };
         match transfers.bulk(transfers.begin(partition, term, node)?, asked).await? {
             BulkAnswer::Stored => Ok(()),
             BulkAnswer::NoRoom => Err(CopyError::NoRoom),
@@ -253,12 +256,16 @@ impl Copier {
         self.shared.backlogs.note(Job::Copies, Backlog { amount, age_ms });
     }
 
-    /// Returns whether the copy is paused, or its node has no room for it.
+    /// Returns whether the node of a copy has so little memory that each copy must ask for room.
+    pub(super) fn is_critical(&self, copy: DueCopy) -> bool {
+        self.shared.memory.of(copy.node) == MemoryState::Critical
+    }
+
+    /// Returns whether the copy is paused, or the disk of its node has no room for it.
     pub(super) fn must_wait(&self, copy: DueCopy) -> bool {
         let DueCopy { partition, node, .. } = copy;
         let disks = &self.shared.disks;
         self.reconciler.pace.is_paused(partition, node)
-            || self.shared.memory.of(node) == MemoryState::Critical
             || disks.takes_no_copy(&self.shared.state(), partition, node)
     }
 

@@ -78,6 +78,9 @@ impl Rider {
             self.leave(Outcome::Ended(CopyError::Lost));
         } else if copier.must_wait(self.copy) {
             self.leave(Outcome::Ended(CopyError::Paused));
+        } else if copier.is_critical(self.copy) {
+            // Its next attempt asks for room.
+            self.leave(Outcome::ByPosition);
         }
         self.left.lock().is_none()
     }

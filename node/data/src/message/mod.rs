@@ -528,7 +528,8 @@ pub(super) enum BulkAction {
     /// Fetches like `Records` the newest records up to a version, also replaced ones. The positions ascend.
     /// Protocol 5.
     Former { up_to: u64, positions: Vec<u64> },
-    /// Asks for the room of a new copy; answered by `Stored` or `NoRoom`. Protocol 5.
+    /// Asks for the room of a copy, without bytes if it returns; answered by `Stored` or `NoRoom`.
+    /// Protocol 5.
     Reserve { bytes: u64, records: u64 },
     /// Asks an unmerged copy for the highest version that its side's primaries after this term began with.
     /// Protocol 7.
