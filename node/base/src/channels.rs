@@ -5,7 +5,7 @@
 //! have missed a message must end, so that its client notices the gap.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::pool::{Pool, Share};
+use crate::pool::kept::{Holder, Kept};
+use crate::pool::{Grant, Pool, Share};
 
 /// Bytes of messages that may wait for one subscriber, as in Redis. Above it, its connection ends.
 const WAITING_BYTES_MAX: usize = 32 << 20;
@@ -25,6 +26,12 @@ const OVERHEAD_BYTES: usize = 64;
 const MESSAGE_OVERHEADS: usize = 4;
 /// Length of a text from which on it is not copied.
 const COPIED_BYTES_MAX: usize = 256 << 10;
+/// Length from which on a connection may write a text without copying it.
+const LONG_BYTES: usize = 16 << 10;
+/// Places that the empty queue of a subscriber keeps.
+const PLACES_KEPT: usize = 64;
+/// Bytes that a subscription takes beside its name.
+const TOPIC_BYTES: usize = 448;
 /// Subscriptions of one subscriber.
 pub const TOPICS_MAX: usize = 100_000;
 /// Sharded channel on which nodes report gaps. A node that does not know it finds no subscriber for it,
@@ -72,6 +79,10 @@ impl Topic {
             Self::Shard(name) | Self::Channel(name) | Self::Pattern(name) => name,
         }
     }
+
+    fn bytes(&self) -> usize {
+        self.name().len() + TOPIC_BYTES
+    }
 }
 
 /// A message for one subscription.
@@ -85,13 +96,15 @@ pub struct Delivery {
 
 /// The subscriptions of all subscribers of a node.
 #[derive(Debug, Default)]
-pub struct Channels(Mutex<Subscriptions>, Arc<Pool>);
+pub struct Channels(Mutex<Subscriptions>, Arc<Pool>, Arc<Kept>);
 
 #[derive(Debug, Default)]
 struct Subscriptions {
     /// Subscribers by topic and number. No topic is without a subscriber.
     by_topic: BTreeMap<Topic, BTreeMap<u64, Arc<Inbox>>>,
     next: u64,
+    /// Number of the newest message.
+    delivered: u64,
 }
 
 impl Subscriptions {
@@ -132,9 +145,47 @@ struct Inbox {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    deliveries: VecDeque<Delivery>,
+    deliveries: VecDeque<(Delivery, Arc<Counted>)>,
     bytes: usize,
+    /// The long message that the connection has taken, until it has written the text.
+    writing: Option<Arc<Counted>>,
     is_overrun: bool,
+}
+
+impl Waiting {
+    /// Returns the number of the oldest message whose memory the subscriber holds.
+    fn oldest(&self) -> Option<u64> {
+        let first = self.deliveries.front().map(|(_, counted)| counted);
+        self.writing.as_ref().or(first).map(|counted| counted.number)
+    }
+}
+
+/// The memory of a message, which all its receivers share, and its place among the messages of this node.
+#[derive(Debug)]
+struct Counted {
+    number: u64,
+    _grant: Grant,
+}
+
+/// A long text that a connection is writing.
+struct Writing {
+    text: Bytes,
+    number: u64,
+    inbox: Weak<Inbox>,
+}
+
+impl AsRef<[u8]> for Writing {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
+impl Drop for Writing {
+    fn drop(&mut self) {
+        if let Some(inbox) = self.inbox.upgrade() {
+            inbox.waiting.lock().writing.take_if(|counted| counted.number == self.number);
+        }
+    }
 }
 
 impl Inbox {
@@ -143,14 +194,13 @@ impl Inbox {
         self.arrived.notify_one();
     }
 
-    fn push(&self, delivery: Delivery) {
+    fn push(&self, delivery: Delivery, counted: Arc<Counted>) {
         let mut waiting = self.waiting.lock();
         waiting.bytes += delivery.bytes();
-        waiting.is_overrun |= waiting.bytes > WAITING_BYTES_MAX;
-        if waiting.is_overrun {
-            (waiting.deliveries, waiting.bytes) = (VecDeque::new(), 0);
+        if waiting.is_overrun || waiting.bytes > WAITING_BYTES_MAX {
+            *waiting = Waiting { is_overrun: true, ..Waiting::default() };
         } else {
-            waiting.deliveries.push_back(delivery);
+            waiting.deliveries.push_back((delivery, counted));
         }
         drop(waiting);
         self.arrived.notify_one();
@@ -164,30 +214,30 @@ impl Delivery {
 }
 
 impl Channels {
-    /// Creates channels whose waiting messages count in a pool.
-    pub fn within(pool: &Arc<Pool>) -> Self {
-        Self(Mutex::default(), Arc::clone(pool))
+    /// Creates channels whose waiting messages count in a pool, and whose subscriptions count as kept state.
+    pub fn within(pool: &Arc<Pool>, kept: &Arc<Kept>) -> Self {
+        Self(Mutex::default(), Arc::clone(pool), Arc::clone(kept))
     }
 
-    /// Returns a message that counts in the pool until so many subscribers have taken it.
-    fn counted(&self, Message { sharded, channel, text }: Message, receivers: usize) -> Arc<Message> {
+    /// Returns a copy of a message, and its memory while so many subscribers have yet to write it.
+    fn counted(&self, message: Message, number: u64, receivers: usize) -> (Arc<Message>, Arc<Counted>) {
+        let Message { sharded, channel, text } = message;
         let bytes = channel.len() + text.len() + (MESSAGE_OVERHEADS + receivers) * OVERHEAD_BYTES;
         // A short text would keep the whole buffer of its publisher alive.
         let text = if text.len() < COPIED_BYTES_MAX { Bytes::copy_from_slice(&text) } else { text };
-        let text = self.1.count(Share::Messages, bytes as u64).attach(text);
-        Arc::new(Message { sharded, channel: Bytes::copy_from_slice(&channel), text })
+        let counted = Counted { number, _grant: self.1.count(Share::Messages, bytes as u64) };
+        (Arc::new(Message { sharded, channel: Bytes::copy_from_slice(&channel), text }), Arc::new(counted))
     }
 
-    /// Ends the subscribers that are furthest behind, until the waiting messages fit into their share.
+    /// Ends the subscribers with the oldest unwritten messages, until the messages fit into their share.
+    /// The size of a backlog does not decide, because a burst gives a prompt reader the largest one.
     fn make_room(&self, subscriptions: &Subscriptions) {
         while self.1.has_too_many_messages() {
             let inboxes = subscriptions.by_topic.values().flat_map(BTreeMap::values);
-            let behind =
-                inboxes.map(|inbox| (inbox.waiting.lock().bytes, inbox)).max_by_key(|(bytes, _)| *bytes);
-            let Some((bytes @ 1.., inbox)) = behind else { return };
+            let behind = inboxes.filter_map(|inbox| Some((inbox.waiting.lock().oldest()?, inbox)));
+            let Some((_, inbox)) = behind.min_by_key(|(oldest, _)| *oldest) else { return };
             tracing::warn!(
                 client = inbox.client,
-                bytes,
                 "closed the subscriber that is furthest behind, because unread messages fill their part of \
                  the memory; it loses these messages; read faster, or give the node more memory \
                  (memory_limit)"
@@ -203,15 +253,16 @@ impl Channels {
             self.end_subscribers(Duration::from_millis(age_ms.unwrap_or(0)));
             return 0;
         }
-        let subscriptions = self.0.lock();
+        let mut subscriptions = self.0.lock();
+        subscriptions.delivered += 1;
         let channel = message.channel.clone();
         let reached = Vec::from_iter(subscriptions.reached(message.sharded, &channel));
         let count = reached.len();
         if count > 0 {
             self.make_room(&subscriptions);
-            let message = self.counted(message, count);
+            let (message, counted) = self.counted(message, subscriptions.delivered, count);
             for (pattern, inbox) in reached {
-                inbox.push(Delivery { pattern, message: Arc::clone(&message) });
+                inbox.push(Delivery { pattern, message: Arc::clone(&message) }, Arc::clone(&counted));
             }
         }
         count as u64
@@ -220,12 +271,14 @@ impl Channels {
     /// Gives each subscription of a channel on this node a text of its own, or none. `text_for` gets the id
     /// of the connection, and whether it subscribes by a pattern.
     pub fn deliver_each(&self, channel: &Bytes, text_for: impl Fn(u64, bool) -> Option<Bytes>) {
-        let subscriptions = self.0.lock();
+        let mut subscriptions = self.0.lock();
+        subscriptions.delivered += 1;
         self.make_room(&subscriptions);
         for (pattern, inbox) in subscriptions.reached(false, channel) {
             if let Some(text) = text_for(inbox.client, pattern.is_some()) {
-                let message = self.counted(Message { sharded: false, channel: channel.clone(), text }, 1);
-                inbox.push(Delivery { pattern, message });
+                let message = Message { sharded: false, channel: channel.clone(), text };
+                let (message, counted) = self.counted(message, subscriptions.delivered, 1);
+                inbox.push(Delivery { pattern, message }, counted);
             }
         }
     }
@@ -312,6 +365,9 @@ pub struct Subscriber {
     number: u64,
     inbox: Arc<Inbox>,
     topics: BTreeSet<Topic>,
+    /// Their memory, and its count, which includes that of admitted topics.
+    topic_bytes: usize,
+    holder: Holder,
     /// Number of the patterns, and of the sharded channels, among them.
     patterns: usize,
     shards: usize,
@@ -337,9 +393,18 @@ impl Subscriber {
                 arrived: Notify::new(),
             }),
             topics: BTreeSet::new(),
+            topic_bytes: 0,
+            holder: channels.2.of_client(),
             patterns: 0,
             shards: 0,
         }
+    }
+
+    /// Reserves the memory for subscriptions to these topics. Returns whether the node has it.
+    #[must_use]
+    pub fn admit(&mut self, topics: &[Topic]) -> bool {
+        let new = BTreeSet::from_iter(topics.iter().filter(|topic| !self.topics.contains(topic)));
+        self.holder.try_set(self.topic_bytes + new.into_iter().map(Topic::bytes).sum::<usize>())
     }
 
     /// Subscribes to a topic. Returns whether that is new.
@@ -349,6 +414,8 @@ impl Subscriber {
         subscribers.insert(self.number, Arc::clone(&self.inbox));
         drop(subscriptions);
         let is_new = self.topics.insert(topic.clone());
+        self.topic_bytes += if is_new { topic.bytes() } else { 0 };
+        self.holder.set(self.topic_bytes.max(self.holder.bytes()));
         if is_new && let Some(count) = self.count_of(&topic) {
             *count += 1;
         }
@@ -362,6 +429,8 @@ impl Subscriber {
                 *count -= 1;
             }
             self.forget(topic);
+            self.topic_bytes -= topic.bytes();
+            self.holder.set(self.topic_bytes);
         }
     }
 
@@ -398,11 +467,21 @@ impl Subscriber {
         self.shards
     }
 
-    /// Takes the oldest message that has not been taken.
+    /// Takes the oldest message that has not been taken. A long one counts for this subscriber for as long as
+    /// its text lives.
     pub fn take(&self) -> Option<Delivery> {
         let mut waiting = self.inbox.waiting.lock();
-        let delivery = waiting.deliveries.pop_front()?;
+        let (mut delivery, counted) = waiting.deliveries.pop_front()?;
         waiting.bytes -= delivery.bytes();
+        if waiting.deliveries.is_empty() {
+            waiting.deliveries.shrink_to(PLACES_KEPT);
+        }
+        if delivery.message.text.len() >= LONG_BYTES {
+            let Message { sharded, channel, text } = Message::clone(&delivery.message);
+            let writing = Writing { text, number: counted.number, inbox: Arc::downgrade(&self.inbox) };
+            delivery.message = Arc::new(Message { sharded, channel, text: Bytes::from_owner(writing) });
+            waiting.writing = Some(counted);
+        }
         Some(delivery)
     }
 
@@ -414,12 +493,12 @@ impl Subscriber {
     /// Drops those of them whose subscriptions have ended.
     pub fn drop_unwanted(&self) {
         let mut waiting = self.inbox.waiting.lock();
-        waiting.deliveries.retain(|Delivery { pattern, message }| {
+        waiting.deliveries.retain(|(Delivery { pattern, message }, _)| {
             let exact = if message.sharded { Topic::Shard } else { Topic::Channel };
             self.topics
                 .contains(&pattern.clone().map_or_else(|| exact(message.channel.clone()), Topic::Pattern))
         });
-        waiting.bytes = waiting.deliveries.iter().map(Delivery::bytes).sum();
+        waiting.bytes = waiting.deliveries.iter().map(|(delivery, _)| delivery.bytes()).sum();
     }
 
     /// Returns the bytes of the messages that have not been taken.
@@ -507,6 +586,32 @@ mod tests {
         channels.deliver(message("*", "after the gap"));
         assert!(old.iter().all(|subscriber| subscriber.is_overrun() && subscriber.take().is_none()));
         assert!(!young.is_overrun() && taken(&young).len() == 1);
+    }
+
+    #[test]
+    fn subscribers_that_do_not_write_their_messages_end_and_a_prompt_one_stays() {
+        let pool = Arc::new(Pool::default());
+        pool.resize(64 << 20);
+        let channels = Arc::new(Channels::within(&pool, &Kept::beside(&pool)));
+        let subscribe = |name: &'static str| {
+            let mut subscriber = Subscriber::new(&channels);
+            subscriber.subscribe(Topic::Channel(name.into()));
+            subscriber
+        };
+        let text = Bytes::from(vec![0; 1 << 20]);
+        let prompt = subscribe("prompt");
+        let mut stalled = Vec::new();
+        for _ in 0..64 {
+            let deaf = subscribe("deaf");
+            channels.deliver(message("deaf", text.clone()));
+            let unwritten = deaf.take();
+            stalled.push((deaf, unwritten));
+            (0..3).for_each(|_| _ = channels.deliver(message("prompt", text.clone())));
+            assert_eq!(taken(&prompt).len(), 3);
+        }
+        assert!(stalled[0].0.is_overrun() && !stalled[63].0.is_overrun() && !prompt.is_overrun());
+        drop(stalled);
+        assert_eq!(pool.figures().granted_bytes, 0);
     }
 
     #[test]

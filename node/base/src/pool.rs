@@ -13,6 +13,7 @@ mod answers;
 pub mod audit;
 pub mod bugs;
 mod holders;
+pub mod kept;
 mod meter;
 mod queue;
 #[cfg(test)]

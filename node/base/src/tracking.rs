@@ -16,11 +16,19 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::databases::name_of;
+use crate::pool::kept::{Holder, Kept};
 
-/// Bytes of remembered keys. Beyond them, keys are invalidated as if they had changed.
-const REMEMBERED_BYTES_MAX: usize = 64 << 20;
-/// Bytes that a remembered key takes beside its own.
-const KEY_OVERHEAD_BYTES: usize = 128;
+/// Memory of remembered keys, unless that of the node sets a lower bound. Beyond it, keys are invalidated as
+/// if they had changed.
+const REMEMBERED_BYTES_MAX: usize = 128 << 20;
+/// Bytes that a remembered or an invalid key takes beside its own, and that each reader of a key takes.
+const KEY_OVERHEAD_BYTES: usize = 192;
+const READER_BYTES: usize = 112;
+/// Copies of a prefix: each call that waits for changes at another node has one.
+const PREFIX_COPIES: usize = 256;
+/// Part of a client's keys that is invalidated at once for want of room, and the upper bound of their number.
+const EVICTED_PARTS: usize = 64;
+const EVICTED_MAX: usize = 64;
 /// Bytes of invalid keys that may wait for one client. Beyond them, all keys are invalidated in their place.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// Prefixes of one client.
@@ -41,6 +49,8 @@ pub enum Invalidation {
 #[derive(Debug, Default)]
 pub struct Inbox {
     waiting: Mutex<Invalid>,
+    /// The memory of the invalid keys, while there are any. It changes only under the lock of `waiting`.
+    memory: Mutex<Option<Holder>>,
     /// Whether there is something to take: read without the lock.
     has_some: AtomicBool,
     is_closed: AtomicBool,
@@ -68,6 +78,8 @@ pub struct Invalid {
 
 impl Invalid {
     fn add(&mut self, mut keys: Vec<Bytes>) {
+        // A key may be a slice of a large buffer, which a client that does not read would keep in memory.
+        keys.iter_mut().for_each(|key| *key = Bytes::copy_from_slice(key));
         keys.retain(|key| !self.all && self.keys.insert(key.clone()));
         self.bytes += keys.iter().map(Bytes::len).sum::<usize>();
         self.messages.extend((!keys.is_empty()).then_some(keys));
@@ -88,8 +100,8 @@ impl Inbox {
     }
 
     /// Adds the invalid keys of a client of another node; `None`: all keys.
-    pub fn add_redirected(&self, keys: Option<Vec<Bytes>>) {
-        self.change(|waiting| {
+    pub fn add_redirected(&self, kept: &Arc<Kept>, keys: Option<Vec<Bytes>>) {
+        self.add(kept, |waiting| {
             waiting.is_redirected = true;
             match keys {
                 Some(keys) => waiting.add(keys),
@@ -118,12 +130,26 @@ impl Inbox {
     pub fn take(&self) -> Invalid {
         let mut waiting = self.waiting.lock();
         self.has_some.store(false, Ordering::Release);
+        *self.memory.lock() = None;
         std::mem::take(&mut *waiting)
     }
 
     /// Notes that the connection has ended.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
+    }
+
+    /// Adds invalid keys. Without memory for them, all keys are invalidated in their place.
+    fn add(&self, kept: &Arc<Kept>, add: impl FnOnce(&mut Invalid)) {
+        self.change(|waiting| {
+            add(waiting);
+            let bytes = waiting.bytes + KEY_OVERHEAD_BYTES * waiting.keys.len();
+            let mut memory = self.memory.lock();
+            if !memory.get_or_insert_with(|| kept.of_client()).try_set(bytes) {
+                waiting.add_all();
+                *memory = None;
+            }
+        });
     }
 
     fn change(&self, change: impl FnOnce(&mut Invalid)) {
@@ -138,6 +164,7 @@ impl Inbox {
 /// A client that caches values.
 #[derive(Debug)]
 struct Caching {
+    kept: Arc<Kept>,
     inbox: Arc<Inbox>,
     /// The client that gets the invalidations in its place.
     target: Option<(u64, Arc<Inbox>)>,
@@ -146,12 +173,20 @@ struct Caching {
     /// Keys that the client is writing, whose invalidations wait for its replies: the number of these writes,
     /// and of the changes that are not reported.
     writing: BTreeMap<Bytes, (usize, usize)>,
+    /// Its remembered keys by the time of their first read, and their memory if it were their only reader.
+    reads: BTreeSet<(u64, Bytes)>,
+    read_bytes: usize,
 }
 
 impl Caching {
     /// Returns whether the key has one of the client's prefixes, in whichever database.
     fn wants(&self, key: &Bytes) -> bool {
         self.prefixes.iter().flatten().any(|prefix| name_of(key).starts_with(prefix))
+    }
+
+    fn forget(&mut self, first_read: u64, key: &Bytes) {
+        self.reads.remove(&(first_read, key.clone()));
+        self.read_bytes -= key.len() + KEY_OVERHEAD_BYTES;
     }
 
     fn invalidate(&mut self, mut keys: Vec<Bytes>) {
@@ -179,11 +214,11 @@ impl Caching {
     fn notify(&self, add: impl FnOnce(&mut Invalid)) {
         match &self.target {
             Some((id, target)) if target.is_closed() => self.inbox.lose_target(*id),
-            Some((_, target)) => target.change(|waiting| {
+            Some((_, target)) => target.add(&self.kept, |waiting| {
                 waiting.is_redirected = true;
                 add(waiting);
             }),
-            None => self.inbox.change(add),
+            None => self.inbox.add(&self.kept, add),
         }
     }
 }
@@ -191,20 +226,27 @@ impl Caching {
 /// All clients of a node that cache values, and the keys that they have read.
 #[derive(Debug, Default)]
 pub struct Tracking {
+    kept: Arc<Kept>,
     clients: AtomicUsize,
     table: Mutex<Table>,
+}
+
+/// A client that has read a key, with the times of its first and last read since the key changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Reader {
+    id: u64,
+    first: u64,
+    last: u64,
 }
 
 #[derive(Debug, Default)]
 struct Table {
     clients: BTreeMap<u64, Caching>,
-    /// Readers of each key, with the times of their first and last read since it changed, by `clock`.
-    readers: BTreeMap<(Partition, Bytes), BTreeMap<u64, (u64, u64)>>,
-    bytes: usize,
+    /// Readers of each key, ascending by id. No key is without a reader. Their times are those of `clock`.
+    readers: BTreeMap<(Partition, Bytes), Vec<Reader>>,
+    memory: Holder,
     keys_max: Option<usize>,
     clock: u64,
-    /// The key after which the next one is removed for want of room.
-    last_removed: (Partition, Bytes),
     /// Whether this node hears of all changes.
     hears: bool,
     /// Time of the last invalidation that names no keys, by `clock`.
@@ -212,20 +254,72 @@ struct Table {
 }
 
 impl Table {
-    fn remove(&mut self, key: &(Partition, Bytes)) {
-        let Some(readers) = self.readers.remove(key) else { return };
-        self.bytes -= key.1.len() + KEY_OVERHEAD_BYTES;
-        for id in readers.keys() {
-            if let Some(client) = self.clients.get_mut(id).filter(|client| client.prefixes.is_none()) {
-                client.invalidate(vec![key.1.clone()]);
+    fn reader(&self, id: u64, key: &Bytes) -> Option<Reader> {
+        let readers = self.readers.get(&(partition_of(key), key.clone()))?;
+        readers.get(readers.binary_search_by_key(&id, |reader| reader.id).ok()?).copied()
+    }
+
+    /// Notes that a client reads a key at the present time.
+    fn add(&mut self, id: u64, key: &Bytes) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let partition = partition_of(key);
+        let known = self.readers.get_key_value(&(partition, key.clone())).map(|((_, key), _)| key.clone());
+        let added = if known.is_some() { 0 } else { key.len() + KEY_OVERHEAD_BYTES };
+        // A slice of the client's read buffer would keep all of that in memory.
+        let key = known.unwrap_or_else(|| Bytes::copy_from_slice(key));
+        let readers = self.readers.entry((partition, key.clone())).or_insert_with(|| Vec::with_capacity(1));
+        match readers.binary_search_by_key(&id, |reader| reader.id) {
+            Ok(at) => readers[at].last = self.clock,
+            Err(at) => {
+                readers.insert(at, Reader { id, first: self.clock, last: self.clock });
+                self.memory.set(self.memory.bytes() + added + READER_BYTES);
+                client.read_bytes += key.len() + KEY_OVERHEAD_BYTES;
+                client.reads.insert((self.clock, key));
+            }
+        }
+    }
+
+    /// Forgets that a client has read a key, without an invalidation.
+    fn forget(&mut self, id: u64, key: &Bytes) {
+        let place = (partition_of(key), key.clone());
+        let Some(readers) = self.readers.get_mut(&place) else { return };
+        let Ok(at) = readers.binary_search_by_key(&id, |reader| reader.id) else { return };
+        let first = readers.remove(at).first;
+        let mut freed = READER_BYTES;
+        if readers.is_empty() {
+            self.readers.remove(&place);
+            freed += key.len() + KEY_OVERHEAD_BYTES;
+        } else {
+            readers.shrink_to(2 * readers.len());
+        }
+        self.memory.set(self.memory.bytes() - freed);
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.forget(first, key);
+        }
+    }
+
+    /// Invalidates a key for its readers.
+    fn remove(&mut self, place: &(Partition, Bytes)) {
+        let Some(readers) = self.readers.remove(place) else { return };
+        let key = &place.1;
+        self.memory.set(self.memory.bytes() - key.len() - KEY_OVERHEAD_BYTES - READER_BYTES * readers.len());
+        for reader in readers {
+            if let Some(client) = self.clients.get_mut(&reader.id) {
+                client.forget(reader.first, key);
+                client.invalidate(vec![key.clone()]);
             }
         }
     }
 
     fn invalidate_all(&mut self) {
         self.note_loss();
-        (self.readers, self.bytes) = (BTreeMap::new(), 0);
-        self.clients.values().for_each(|client| client.notify(Invalid::add_all));
+        self.readers.clear();
+        self.memory.set(0);
+        for client in self.clients.values_mut() {
+            client.reads.clear();
+            client.read_bytes = 0;
+            client.notify(Invalid::add_all);
+        }
     }
 
     fn note_loss(&mut self) {
@@ -238,8 +332,7 @@ impl Table {
         if client.prefixes.is_some() {
             return !client.wants(key) || self.hears && self.lost_at <= read_at;
         }
-        let readers = self.readers.get(&(partition_of(key), key.clone()));
-        readers.and_then(|readers| readers.get(&id)).is_some_and(|(since, _)| *since <= read_at)
+        self.reader(id, key).is_some_and(|reader| reader.first <= read_at)
     }
 
     fn invalidate_keys(&mut self, keys: &[Bytes]) {
@@ -255,18 +348,33 @@ impl Table {
         keys.iter().for_each(|key| self.remove(key));
     }
 
-    /// Removes the next keys in a round, until the others are within the bounds.
+    fn is_overfull(&self) -> bool {
+        let bytes = self.memory.bytes();
+        bytes > REMEMBERED_BYTES_MAX
+            || !self.memory.may_have(bytes)
+            || self.keys_max.is_some_and(|max| self.readers.len() > max)
+    }
+
+    /// Invalidates the oldest keys of the client that has the most, until the others are within the bounds.
     fn make_room(&mut self) {
-        while self.bytes > REMEMBERED_BYTES_MAX || self.keys_max.is_some_and(|max| self.readers.len() > max) {
-            let next = self.readers.range(self.last_removed.clone()..).next().or(self.readers.iter().next());
-            let Some(key) = next.map(|(key, _)| key.clone()) else { return };
-            self.remove(&key);
-            self.last_removed = key;
+        while self.is_overfull() {
+            let largest = self.clients.values().max_by_key(|client| client.read_bytes);
+            let Some(reads) = largest.map(|client| &client.reads).filter(|it| !it.is_empty()) else { return };
+            // Several keys at once, so that not every read searches the clients.
+            let oldest = reads.iter().take((reads.len() / EVICTED_PARTS).clamp(1, EVICTED_MAX));
+            let oldest = Vec::from_iter(oldest.map(|(_, key)| (partition_of(key), key.clone())));
+            oldest.iter().for_each(|place| self.remove(place));
         }
     }
 }
 
 impl Tracking {
+    /// Creates a table whose keys, prefixes and invalidations count as kept state.
+    pub fn within(kept: &Arc<Kept>) -> Self {
+        let table = Table { memory: kept.of_table(), ..Table::default() };
+        Self { kept: Arc::clone(kept), clients: AtomicUsize::new(0), table: Mutex::new(table) }
+    }
+
     /// Returns whether no client caches values.
     #[inline]
     pub fn is_idle(&self) -> bool {
@@ -292,7 +400,7 @@ impl Tracking {
     /// Returns the number of the remembered keys, and that of their readers together.
     pub fn remembered(&self) -> (usize, usize) {
         let table = self.table.lock();
-        (table.readers.len(), table.readers.values().map(BTreeMap::len).sum())
+        (table.readers.len(), table.readers.values().map(Vec::len).sum())
     }
 
     /// Bounds the number of the remembered keys. Further ones are invalidated as if they had changed.
@@ -304,7 +412,6 @@ impl Tracking {
 
     /// Invalidates keys for the clients that have cached them.
     pub fn invalidate(&self, invalid: &Invalidation) {
-        // Clients that are gone may have left keys.
         if self.is_idle() && *invalid != Invalidation::All {
             return;
         }
@@ -342,6 +449,11 @@ impl Tracking {
     }
 }
 
+/// Returns the memory of a client's prefixes.
+pub fn memory_of(prefixes: &BTreeSet<Bytes>) -> usize {
+    prefixes.iter().map(|prefix| PREFIX_COPIES * prefix.len() + KEY_OVERHEAD_BYTES).sum()
+}
+
 /// A client that caches values, as its connection holds it. Dropping it ends the invalidations.
 #[derive(Debug)]
 pub struct Tracker {
@@ -353,7 +465,15 @@ impl Tracker {
     /// Begins to track what a client caches. `inbox` is that of its connection, `target` the client to which
     /// its invalidations go instead.
     pub fn new(tracking: &Arc<Tracking>, id: u64, inbox: Arc<Inbox>) -> Self {
-        let caching = Caching { inbox, target: None, prefixes: None, writing: BTreeMap::new() };
+        let caching = Caching {
+            kept: Arc::clone(&tracking.kept),
+            inbox,
+            target: None,
+            prefixes: None,
+            writing: BTreeMap::new(),
+            reads: BTreeSet::new(),
+            read_bytes: 0,
+        };
         tracking.table.lock().clients.insert(id, caching);
         tracking.clients.fetch_add(1, Ordering::AcqRel);
         Self { tracking: Arc::clone(tracking), id }
@@ -382,14 +502,7 @@ impl Tracker {
         let now = table.clock;
         let has_prefixes = table.clients.get(&self.id).is_some_and(|client| client.prefixes.is_some());
         if table.hears && !has_prefixes {
-            for key in keys {
-                let place = (partition_of(key), key.clone());
-                let is_new = !table.readers.contains_key(&place);
-                table.readers.entry(place).or_default().entry(self.id).or_insert((now, now)).1 = now;
-                if is_new {
-                    table.bytes += key.len() + KEY_OVERHEAD_BYTES;
-                }
-            }
+            keys.iter().for_each(|key| table.add(self.id, key));
             table.make_room();
         }
         now
@@ -399,11 +512,8 @@ impl Tracker {
     pub fn forget(&self, keys: &[Bytes], read_at: u64) {
         let mut table = self.tracking.table.lock();
         for key in keys {
-            let place = (partition_of(key), key.clone());
-            let Some(readers) = table.readers.get_mut(&place) else { continue };
-            readers.retain(|id, reads| (*id, *reads) != (self.id, (read_at, read_at)));
-            if readers.is_empty() {
-                table.remove(&place);
+            if table.reader(self.id, key) == Some(Reader { id: self.id, first: read_at, last: read_at }) {
+                table.forget(self.id, key);
             }
         }
     }
@@ -469,8 +579,11 @@ impl Writer {
 
 impl Drop for Tracker {
     fn drop(&mut self) {
-        // The keys that it has read are forgotten when they change.
-        self.tracking.table.lock().clients.remove(&self.id);
+        let client = self.tracking.table.lock().clients.remove(&self.id);
+        // One lock for each key, so that the writes of other clients do not wait for all of them.
+        for (_, key) in client.into_iter().flat_map(|client| client.reads) {
+            self.tracking.table.lock().forget(self.id, &key);
+        }
         self.tracking.clients.fetch_sub(1, Ordering::AcqRel);
     }
 }

@@ -228,7 +228,7 @@ fn hash_of_a_long_argument_depends_on_all_of_its_bytes() {
 #[test]
 fn loaded_script_stays_known_whatever_its_size_or_its_load_is_refused() {
     use super::calls::{ask, talk};
-    with_cluster(Builder::new(2).sync("never"), LIMIT, async |cluster| {
+    with_cluster(Builder::new(2).sync("never").arg("--memory-limit", "8G"), LIMIT, async |cluster| {
         let (mut wire, mut other) =
             (Wire::connect(&cluster.node(0)?.addr())?, Wire::connect(&cluster.node(1)?.addr())?);
         let large = |number: usize| format!("return({number})--{}", "x".repeat(17 << 20));

@@ -96,16 +96,29 @@ fn own_writes_are_reported_only_if_they_failed() {
 }
 
 #[test]
-fn memory_is_bounded_by_invalidations() {
-    let tracking: Arc<Tracking> = Arc::default();
-    let (one, inbox) = client(&tracking, 1);
+fn client_with_the_most_keys_loses_its_oldest_and_its_memory_ends_with_it() {
+    let pool = Arc::new(crate::pool::Pool::default());
+    pool.resize(32 << 20);
+    let kept = Kept::beside(&pool);
+    let tracking = Arc::new(Tracking::within(&kept));
+    let (greedy, inbox) = client(&tracking, 1);
+    let (modest, modest_inbox) = client(&tracking, 2);
     tracking.resume();
-    let long = |number: usize| Bytes::from(format!("{number:060000}"));
-    for number in 0..1200 {
-        one.remember(&[long(number)]);
+    modest.remember(&[key("first")]);
+    let modest_bytes = kept.bytes();
+    let keys = Vec::from_iter((0..20_000).rev().map(|number| key(&number.to_string())));
+    let mut invalid = Vec::new();
+    for key in &keys {
+        greedy.remember(std::slice::from_ref(key));
+        invalid.extend(taken(&inbox).1);
+        assert!(kept.bytes() <= 2 << 20);
     }
-    assert!(tracking.table.lock().bytes <= REMEMBERED_BYTES_MAX);
+    assert!(invalid.len() > 10_000 && keys.starts_with(&invalid) && !modest_inbox.has_some());
+    keys.chunks(1).for_each(|key| _ = greedy.remember(key));
     assert!(taken(&inbox).0, "more keys than may wait for a client");
+    greedy.remember(&[key("first")]);
+    drop((greedy, inbox));
+    assert_eq!((kept.bytes(), tracking.remembered()), (modest_bytes, (1, 1)));
 }
 
 #[test]

@@ -69,6 +69,11 @@ struct Waiting {
 }
 
 impl Queue {
+    pub(super) fn new(shared: &Shared) -> Self {
+        let waiting = Waiting { lines: Ring::within(shared.kept.of_client()), ..Waiting::default() };
+        Self { waiting: Mutex::new(waiting), filled: Notify::new() }
+    }
+
     pub(super) fn take(&self) -> Option<Sighting> {
         let mut waiting = self.waiting.lock();
         if let Some((_, notice)) = waiting.notices.pop_first() {

@@ -60,7 +60,7 @@ impl Monitors {
     /// [`MONITORS_MAX`] monitors already.
     pub async fn start(&self) -> Option<Monitor> {
         let place = Arc::clone(&self.places).try_acquire_owned().ok()?;
-        let queue: Arc<Queue> = Arc::default();
+        let queue = Arc::new(Queue::new(&self.shared));
         let collector = Collector::start(&self.shared, &self.recorder, &queue).await;
         Some(Monitor { queue, task: self.shared.host.spawn(collector.run()), _place: place })
     }

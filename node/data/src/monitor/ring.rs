@@ -3,6 +3,8 @@
 
 use std::collections::VecDeque;
 
+use caskade_base::pool::kept::Holder;
+
 use crate::message::MonitorLine;
 
 /// Bytes of lines that a node keeps of its own commands, and for each of its monitors.
@@ -16,7 +18,7 @@ pub(super) struct Ring {
     lines: VecDeque<MonitorLine>,
     /// Number of the oldest line.
     first: u64,
-    bytes: usize,
+    memory: Holder,
 }
 
 /// Returns the bytes that a line counts for in limits.
@@ -25,19 +27,29 @@ pub(super) fn bytes_of(line: &MonitorLine) -> usize {
 }
 
 impl Ring {
+    /// Creates a ring that has only as many lines as its holder may have.
+    pub(super) fn within(memory: Holder) -> Self {
+        Self { lines: VecDeque::new(), first: 0, memory }
+    }
+
+    fn is_overfull(&self) -> bool {
+        let bytes = self.memory.bytes();
+        bytes > RING_BYTES_MAX || !self.memory.may_have(bytes)
+    }
+
     /// Appends a line. Returns how many old lines it dropped for that.
     pub(super) fn push(&mut self, line: MonitorLine) -> u64 {
         let first = self.first;
-        self.bytes += bytes_of(&line);
+        self.memory.set(self.memory.bytes() + bytes_of(&line));
         self.lines.push_back(line);
-        while self.bytes > RING_BYTES_MAX && self.pop().is_some() {}
+        while self.is_overfull() && self.pop().is_some() {}
         self.first - first
     }
 
     /// Removes the oldest line.
     pub(super) fn pop(&mut self) -> Option<MonitorLine> {
         let line = self.lines.pop_front()?;
-        self.bytes -= bytes_of(&line);
+        self.memory.set(self.memory.bytes() - bytes_of(&line));
         self.first += 1;
         Some(line)
     }

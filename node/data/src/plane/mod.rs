@@ -15,6 +15,7 @@ use caskade_base::databases::Directory;
 use caskade_base::disk::DiskState;
 use caskade_base::exchange::Ticket;
 use caskade_base::id::{Incarnation, NodeId, Partition};
+use caskade_base::pool::kept::Kept;
 use caskade_base::tracking::Tracking;
 use caskade_cluster::net::Refusals;
 use caskade_cluster::state::ClusterState;
@@ -469,6 +470,11 @@ impl Plane {
     /// Returns the subscribers on this node.
     pub fn channels(&self) -> &Arc<Channels> {
         &self.shared.channels
+    }
+
+    /// Returns the memory of the state that clients leave between their requests.
+    pub fn kept(&self) -> &Arc<Kept> {
+        &self.shared.kept
     }
 
     /// Returns the clients of this node that cache values.

@@ -1,7 +1,8 @@
 //! The state of this node's memory by measurement, and that of other nodes by their reports.
 //!
 //! Only *lasting* memory counts towards a state: all but that of the requests. These get the rest as their
-//! [pool](caskade_base::pool).
+//! [pool](caskade_base::pool). The pool must stay large enough to rewrite the largest value, so a node
+//! that has a large value is full earlier.
 //!
 //! A primary refuses a write that adds data while its own memory or that of a follower is full. Deleted keys
 //! leave free places in the index, which the system still counts. These count as room, short of the critical
@@ -15,6 +16,7 @@ use std::time::Duration;
 use caskade_api::pressure::{MemoryState, MemoryUses, Pressure};
 use caskade_base::id::NodeId;
 use caskade_base::pool::Pool;
+use caskade_base::pool::kept::Kept;
 use caskade_cluster::state::ClusterState;
 use caskade_cluster::state::events::Severity;
 use caskade_engine::replicated::Store;
@@ -34,6 +36,10 @@ const USABLE_PERCENT: u64 = 90;
 /// Percentage and bytes that the pool has at least, so that a full node still reads and deletes.
 const POOL_PERCENT_MIN: u64 = 8;
 const POOL_BYTES_MIN: u64 = 4 << 20;
+/// Size of a pool that can read a value or change its expiry, as a multiple of the value.
+const VALUE_COPIES: u64 = 4;
+/// Upper bound of that size in percent. A value that needs more was accepted under a higher limit.
+const VALUE_PERCENT_MAX: u64 = 64;
 /// Percentage down to which caches evict while keys arrive slowly, and its lower bound while they do not.
 const CACHES_PERCENT: u64 = 60;
 const CACHES_PERCENT_MIN: u64 = 30;
@@ -52,6 +58,7 @@ pub struct Memory {
     engine: Store,
     notices: Notices,
     pool: Arc<Pool>,
+    kept: Arc<Kept>,
     own: Mutex<Gauge>,
     /// The nodes that are short of memory, this one included.
     short: Mutex<BTreeMap<NodeId, MemoryState>>,
@@ -68,6 +75,11 @@ struct Gauge {
     records_max: u64,
     /// The lasting memory and the records at the last measurement.
     lasting: Option<(u64, u64)>,
+    /// The kernel's buffers for sockets, and their sum with the clients' state at the last measurement.
+    socket_bytes: u64,
+    counted_bytes: u64,
+    /// The memory that stays free for the largest value, beyond the pool of any full node.
+    spared_bytes: u64,
     /// The most that was granted before each of the last measurements.
     peaks: [u64; PEAKS],
     /// Whether a database may evict keys.
@@ -92,6 +104,26 @@ impl Gauge {
         self.lasting.insert((bytes, records)).0
     }
 
+    /// Lets the estimate follow the lasting memory whose size is known, which large grants would hide.
+    fn note_counted(&mut self, counted_bytes: u64) {
+        let former = std::mem::replace(&mut self.counted_bytes, counted_bytes);
+        if let Some((bytes, _)) = &mut self.lasting {
+            *bytes = (*bytes + counted_bytes).saturating_sub(former);
+        }
+    }
+
+    /// Notes the state for this lasting memory and largest value. Returns the size of the pool.
+    fn divide(&mut self, limit: u64, (lasting, records): (u64, u64), value_bytes: u64) -> u64 {
+        let percent = limit / 100;
+        let usable = percent * USABLE_PERCENT;
+        let for_value = (VALUE_COPIES * value_bytes).min(percent * VALUE_PERCENT_MAX);
+        self.spared_bytes = for_value.saturating_sub(usable - MemoryState::Full.mark(limit));
+        self.note(limit, lasting, records);
+        // Writes pass the mark between two measurements.
+        let for_value = for_value.min(limit.saturating_sub(lasting));
+        usable.saturating_sub(lasting).max(for_value).max(percent * POOL_PERCENT_MIN).max(POOL_BYTES_MIN)
+    }
+
     /// Notes the growth since the last call of [`Self::lasting`].
     fn note_growth(&mut self, limit: u64, records: u64, now: Instant) {
         let (bytes, former) = self.lasting.unwrap_or((0, records));
@@ -108,7 +140,7 @@ impl Gauge {
             (self.pressure.memory_limit_bytes / 100, self.lasting.unwrap_or_default());
         let coming = self.added.map_or(0, |(added, _)| added as u64 * RECORD_BYTES);
         let mark = (percent * CACHES_PERCENT).saturating_sub(coming).max(percent * CACHES_PERCENT_MIN);
-        bytes.saturating_sub(mark + self.places.saturating_sub(records) * RECORD_BYTES)
+        (bytes + self.spared_bytes).saturating_sub(mark + self.places.saturating_sub(records) * RECORD_BYTES)
     }
 
     /// Returns whether the caches need the memory of their tombstones.
@@ -120,9 +152,10 @@ impl Gauge {
         let former = self.pressure.memory_state;
         let slack = |state| if former >= state { limit / 100 * HYSTERESIS_PERCENT } else { 0 };
         let reaches = |(state, bytes): &(MemoryState, u64)| bytes + slack(*state) >= state.mark(limit);
+        let claimed = resident + self.spared_bytes;
         self.records_max =
-            if reaches(&(MemoryState::Low, resident)) { self.records_max.max(records) } else { records };
-        let used = resident.saturating_sub((self.records_max - records) * PLACE_BYTES);
+            if reaches(&(MemoryState::Low, claimed)) { self.records_max.max(records) } else { records };
+        let used = claimed.saturating_sub((self.records_max - records) * PLACE_BYTES);
         let marks = [(MemoryState::Critical, resident), (MemoryState::Full, used), (MemoryState::Low, used)];
         let (memory_state, memory_used_bytes) =
             marks.into_iter().find(reaches).unwrap_or((MemoryState::Ok, used));
@@ -132,12 +165,19 @@ impl Gauge {
 }
 
 impl Memory {
-    pub(super) fn new(node: NodeId, engine: &Store, notices: &Notices, pool: &Arc<Pool>) -> Self {
+    pub(super) fn new(
+        node: NodeId,
+        engine: &Store,
+        notices: &Notices,
+        pool: &Arc<Pool>,
+        kept: &Arc<Kept>,
+    ) -> Self {
         Self {
             node,
             engine: engine.clone(),
             notices: notices.clone(),
             pool: Arc::clone(pool),
+            kept: Arc::clone(kept),
             own: Mutex::default(),
             short: Mutex::default(),
             has_full: AtomicBool::default(),
@@ -158,20 +198,25 @@ impl Memory {
         self.largest_value_bytes.load(Ordering::Relaxed).max(SCAN_BYTES) as u64
     }
 
+    /// Notes the bytes of the kernel's buffers for sockets that count towards the limit.
+    pub fn note_sockets(&self, bytes: u64) {
+        self.own.lock().socket_bytes = bytes;
+    }
+
     /// Takes a measurement of this process, in bytes.
     pub fn note_own(&self, limit: u64, resident: u64) {
         let stats = self.engine.stats();
         let records = stats.live_keys + stats.tombstones;
         let former = self.of(self.node).min(MemoryState::Full);
-        let is_tight = {
+        let value_bytes = self.engine.largest_record_bytes();
+        let (is_tight, spared_bytes) = {
             let mut own = self.own.lock();
             own.note_growth(limit, records, Instant::now());
-            let lasting = own.lasting(resident, self.pool.take_peak(), records);
-            own.note(limit, lasting, records);
-            let percent = limit / 100;
-            let least = POOL_BYTES_MIN.max(percent * POOL_PERCENT_MIN);
-            self.pool.resize((percent * USABLE_PERCENT).saturating_sub(lasting).max(least));
-            own.is_tight()
+            let socket_bytes = own.socket_bytes;
+            own.note_counted(socket_bytes + self.kept.bytes());
+            let lasting = own.lasting(resident + socket_bytes, self.pool.take_peak(), records);
+            self.pool.resize(own.divide(limit, (lasting, records), value_bytes));
+            (own.is_tight(), own.spared_bytes)
         };
         let Pressure { memory_state, memory_used_bytes, .. } = self.own();
         self.note(self.node, memory_state);
@@ -185,8 +230,12 @@ impl Memory {
             }
             _ => (Severity::Error, format!("writes that add data get OOM, reads and deletes work; {remedy}")),
         };
+        let spared = match spared_bytes >> 20 {
+            0 => String::new(),
+            mib => format!(", of which {mib} MiB stay free for its largest value"),
+        };
         let message = format!(
-            "node {} uses {} of its {} MiB of memory: {effect}",
+            "node {} uses {} of its {} MiB of memory{spared}: {effect}",
             self.node.short(),
             memory_used_bytes >> 20,
             limit >> 20
@@ -281,6 +330,30 @@ mod tests {
         (0..PEAKS).for_each(|_| _ = gauge.lasting(120 * MIB, 20 * MIB, MIB));
         assert_eq!(gauge.lasting(120 * MIB, 20 * MIB, MIB), 100 * MIB, "no grant explains it");
         assert_eq!(gauge.lasting(50 * MIB, 20 * MIB, MIB), 50 * MIB);
+    }
+
+    #[test]
+    fn state_of_clients_and_buffers_of_sockets_count_beside_large_grants() {
+        let mut gauge = Gauge::default();
+        assert_eq!(gauge.lasting(40, 0, 0), 40);
+        gauge.note_counted(30);
+        assert_eq!(gauge.lasting(200, 190, 0), 70);
+        gauge.note_counted(0);
+        assert_eq!(gauge.lasting(200, 190, 0), 40);
+    }
+
+    #[test]
+    fn node_is_full_before_its_pool_is_too_small_for_its_largest_value() {
+        for value_bytes in (0..=16).map(|percent| percent << 20) {
+            let mut gauge = Gauge::default();
+            let is_full = |lasting: &u64| {
+                let pool = gauge.divide(100 << 20, (*lasting, 0), value_bytes);
+                assert!(pool >= VALUE_COPIES * value_bytes && lasting + pool <= 91 << 20, "{value_bytes}");
+                gauge.pressure.memory_state == MemoryState::Full
+            };
+            let lasting = (0..100).map(|percent| percent << 20).find(is_full);
+            assert_eq!(lasting, Some((75 << 20).min((90 << 20) - VALUE_COPIES * value_bytes)));
+        }
     }
 
     #[test]

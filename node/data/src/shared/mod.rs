@@ -79,6 +79,7 @@ use caskade_base::host::Host;
 use caskade_base::id::{NodeId, Partition};
 use caskade_base::mutation::{Mutation, planted};
 use caskade_base::pool::Pool;
+use caskade_base::pool::kept::Kept;
 use caskade_base::tracking::Tracking;
 use caskade_cluster::net::{Peers, Refusals};
 use caskade_cluster::state::events::Severity;
@@ -162,6 +163,8 @@ pub(crate) struct Shared {
     pub(crate) databases: Arc<Directory>,
     /// Their limits.
     pub(crate) allowances: Allowances,
+    /// The memory of the state that clients leave between their requests.
+    pub(crate) kept: Arc<Kept>,
     /// The subscribers on this node.
     pub(crate) channels: Arc<Channels>,
     /// The clients of this node that cache values.
@@ -201,6 +204,7 @@ impl Shared {
         let marks = (limits.disk_low, limits.disk_minimum);
         let live = Arc::new(LiveLimits::new(&limits));
         let pool = peers.pool();
+        let kept = Kept::beside(&pool);
         Arc::new(Self {
             node,
             allowances: Allowances::new(&engine, &live),
@@ -209,7 +213,7 @@ impl Shared {
             lease: OwnLease::new(&host, &progress),
             time: ClusterTime::restore(&engine, &host),
             disks: Disks::new(node, &engine, &host, marks, &notices, &progress),
-            memory: Memory::new(node, &engine, &notices, &pool),
+            memory: Memory::new(node, &engine, &notices, &pool, &kept),
             reservations: Mutex::default(),
             renewed_at: AtomicU64::new(SEQUENCE_MAX / 2),
             disk_waits: DiskWaits::default(),
@@ -223,8 +227,8 @@ impl Shared {
             frozen: FrozenList::default(),
             in_flight: InFlight::new(limits.waiting_max),
             databases: Arc::default(),
-            channels: Arc::new(Channels::within(&pool)),
-            tracking: Arc::default(),
+            channels: Arc::new(Channels::within(&pool, &kept)),
+            tracking: Arc::new(Tracking::within(&kept)),
             listeners: Listeners::default(),
             notifications: Notifications::default(),
             expired_keys: AtomicU64::default(),
@@ -240,6 +244,7 @@ impl Shared {
             progress,
             refusals: peers.refusals(),
             pool,
+            kept,
             proposals,
             engine,
             peers,

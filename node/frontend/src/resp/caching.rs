@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_base::pool::kept::Holder;
 use caskade_base::tracking::{Tracker, Writer};
 use parking_lot::Mutex;
 
@@ -32,6 +33,7 @@ pub(super) struct Caching {
     pub(super) redirect: u64,
     /// Prefixes of the keys of which it wants all changes.
     pub(super) prefixes: BTreeSet<Bytes>,
+    pub(super) prefix_memory: Holder,
     /// Whether CLIENT CACHING was sent for the next command.
     pub(super) chosen: bool,
 }

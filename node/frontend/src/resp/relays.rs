@@ -203,7 +203,7 @@ impl Relays {
             let has_reader = Arc::strong_count(inbox) > 1;
             // A node that leaves may run for long after it has closed its clients.
             if !has_reader && self.is_stopping.load(Ordering::Relaxed) && emptied.insert(*id) {
-                inbox.add_redirected(None);
+                inbox.add_redirected(self.plane.kept(), None);
             }
             has_reader || inbox.has_some()
         });
@@ -284,6 +284,7 @@ impl Relays {
             relay.listeners.extend(parse_u64(id));
             if count == ALL || !keys.is_empty() {
                 inbox.add_redirected(
+                    self.plane.kept(),
                     (count != ALL).then(|| keys.iter().map(|it| it.to_vec().into()).collect()),
                 );
             }
@@ -300,7 +301,7 @@ impl Relays {
                 listeners.retain(|id| self.clients.inbox_of(*id).is_some());
                 if heard_at.elapsed() >= UNHEARD_MAX {
                     let inboxes = listeners.iter().filter_map(|id| self.clients.inbox_of(*id));
-                    inboxes.for_each(|inbox| inbox.add_redirected(None));
+                    inboxes.for_each(|inbox| inbox.add_redirected(self.plane.kept(), None));
                     incoming.remove(&name);
                     return;
                 }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use caskade_base::host::{Host, Work, instant};
+use caskade_base::pool::kept::{self, Holder, Kept};
 use caskade_engine::slots::slot_of;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
@@ -36,36 +37,57 @@ const LONG_MAX: usize = 64;
 /// Pause between two checks whether another long run executes.
 const TURN_PAUSE: Duration = Duration::from_millis(1);
 /// Total size of the scripts that only EVAL has sent, in bytes. Beyond it the oldest are forgotten, as in
-/// Redis 7.4, but never the newest.
+/// Redis 7.4, but never the newest. A node with little memory has a lower bound.
 const KNOWN_BYTES_MAX: usize = 16 << 20;
 /// Total size of the scripts of SCRIPT LOAD, in bytes. They stay until SCRIPT FLUSH; more are refused.
 const LOADED_BYTES_MAX: usize = 256 << 20;
-/// Memory of a loaded script beside its source.
-const ENTRY_BYTES: usize = 256;
+/// Memory of a known script beside its source.
+const ENTRY_BYTES: usize = 512;
 /// Number of the turns of short scripts on the same keys.
 const TURNS: usize = 256;
 /// Processors of a simulated machine.
 const SIMULATED_PROCESSORS: usize = 4;
 
 /// Scripts by digest and by source, and the digests in the order of their arrival.
-#[derive(Default)]
 struct Known {
     scripts: HashMap<Arc<str>, Script>,
     /// Spares the computation of the digest for a script that clients send again.
     by_source: BTreeMap<Bytes, Script>,
     order: VecDeque<Arc<str>>,
-    /// Size of the scripts in `order` that are not loaded.
-    bytes: usize,
+    /// Memory of the scripts in `order` that are not loaded.
+    sent_memory: Holder,
     /// Digests of the scripts that are never forgotten.
     loaded: HashSet<Arc<str>>,
-    loaded_bytes: usize,
+    loaded_memory: Holder,
 }
 
 impl Known {
+    fn new(kept: &Arc<Kept>) -> Self {
+        Self {
+            scripts: HashMap::new(),
+            by_source: BTreeMap::new(),
+            order: VecDeque::new(),
+            sent_memory: kept.of_table(),
+            loaded: HashSet::new(),
+            loaded_memory: kept.of_table(),
+        }
+    }
+
+    /// Returns whether the scripts that are not loaded exceed their memory. The newest has `newest` bytes.
+    fn has_too_many(&self, newest: usize) -> bool {
+        let bytes = self.sent_memory.bytes();
+        bytes > KNOWN_BYTES_MAX.max(newest) || !self.sent_memory.may_have(bytes)
+    }
+
+    /// Stops counting a script as one that is not loaded.
+    fn uncount(&mut self, source: &[u8]) {
+        self.sent_memory.set(self.sent_memory.bytes() - source.len() - ENTRY_BYTES);
+    }
+
     fn insert(&mut self, source: &[u8]) -> Script {
         // A copy, so that the script does not keep its client's whole read buffer in memory.
         let script = Script::new(Bytes::copy_from_slice(source));
-        self.bytes += script.source.len();
+        self.sent_memory.set(self.sent_memory.bytes() + source.len() + ENTRY_BYTES);
         self.order.push_back(Arc::clone(&script.sha));
         self.by_source.insert(script.source.clone(), script.clone());
         self.scripts.insert(Arc::clone(&script.sha), script.clone());
@@ -141,6 +163,7 @@ impl LongRuns {
 /// The scripts that this node knows, and the interpreters that run them.
 pub(super) struct Scripts {
     host: Host,
+    kept: Arc<Kept>,
     known: Mutex<Known>,
     habits: Habits,
     running: Arc<Mutex<Vec<Running>>>,
@@ -152,14 +175,15 @@ pub(super) struct Scripts {
 }
 
 impl Scripts {
-    pub(super) fn new(host: &Host) -> Self {
+    pub(super) fn new(host: &Host, kept: &Arc<Kept>) -> Self {
         let processors = match host.simulation() {
             None => std::thread::available_parallelism().map_or(1, usize::from),
             Some(_) => SIMULATED_PROCESSORS,
         };
         Self {
             host: host.clone(),
-            known: Mutex::default(),
+            kept: Arc::clone(kept),
+            known: Mutex::new(Known::new(kept)),
             habits: Habits::default(),
             running: Arc::default(),
             places: Arc::new(Semaphore::new(processors)),
@@ -194,21 +218,25 @@ fn cannot_run(why: impl std::fmt::Display) -> Void {
 }
 
 impl Scripts {
-    /// Adds a script, unless it is known.
+    /// Adds a script, unless it is known or the node has no memory for it alone.
     pub(super) fn add(&self, source: &[u8]) -> Script {
         let mut known = self.known.lock();
         if let Some(script) = known.by_source.get(source) {
             return script.clone();
         }
+        let bytes = source.len() + ENTRY_BYTES;
+        if !known.sent_memory.may_have(bytes) {
+            return Script::new(Bytes::copy_from_slice(source));
+        }
         let script = known.insert(source);
-        while known.bytes > KNOWN_BYTES_MAX.max(source.len())
+        while known.has_too_many(bytes)
             && let Some(oldest) = known.order.pop_front()
         {
             if !known.loaded.contains(&oldest)
                 && let Some(forgotten) = known.scripts.remove(&oldest)
             {
                 known.by_source.remove(&forgotten.source);
-                known.bytes -= forgotten.source.len();
+                known.uncount(&forgotten.source);
             }
         }
         script
@@ -224,7 +252,7 @@ impl Scripts {
         if sha.as_ref().is_some_and(|sha| known.loaded.contains(sha)) {
             return Ok(());
         }
-        let loaded_bytes = known.loaded_bytes + source.len() + ENTRY_BYTES;
+        let loaded_bytes = known.loaded_memory.bytes() + source.len() + ENTRY_BYTES;
         if loaded_bytes > LOADED_BYTES_MAX {
             return Err(format!(
                 "ERR the loaded scripts would exceed {} MiB; this one was not loaded; send SCRIPT FLUSH, or \
@@ -232,9 +260,13 @@ impl Scripts {
                 LOADED_BYTES_MAX >> 20
             ));
         }
+        if !known.loaded_memory.try_set(loaded_bytes) {
+            let remedy = "this one was not loaded; send SCRIPT FLUSH, run it with EVAL";
+            return Err(kept::refusal("the loaded scripts", remedy));
+        }
         let sha = sha.unwrap_or_else(|| known.insert(source).sha);
         known.loaded.insert(sha);
-        (known.bytes, known.loaded_bytes) = (known.bytes - source.len(), loaded_bytes);
+        known.uncount(source);
         Ok(())
     }
 
@@ -257,7 +289,7 @@ impl Scripts {
 
     /// Forgets all scripts.
     pub(super) fn forget(&self) {
-        *self.known.lock() = Known::default();
+        *self.known.lock() = Known::new(&self.kept);
     }
 
     /// Ends all running scripts; returns whether there were any.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_base::pool::kept::Holder;
 use caskade_kv::Stamped;
 use parking_lot::Mutex;
 
@@ -16,6 +17,8 @@ pub(super) struct Watches {
     pub(super) absences: Vec<(Bytes, Stamped)>,
     /// Bytes of the keys that WATCH has added.
     pub(super) bytes: usize,
+    /// The memory of all keys, from the first WATCH on.
+    pub(super) holder: Option<Holder>,
     /// Whether a WATCH has failed: EXEC then discards the transaction.
     pub(super) is_incomplete: bool,
 }

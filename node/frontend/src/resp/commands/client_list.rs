@@ -17,6 +17,9 @@ use crate::resp::encoder::Encoder;
 use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 
+/// Length of a client's name, and of the name and the version of its library.
+const NAME_BYTES_MAX: usize = 1024;
+
 /// The libraries whose CLIENT LIST shows only the node that they ask, because they ask each node.
 const TOOLS: [&str; 2] = ["caskctl", "casktop"];
 
@@ -51,8 +54,11 @@ pub(super) fn setinfo(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 /// Returns `text` if it consists of printable characters without blanks, so that it fits a line of CLIENT
-/// LIST.
+/// LIST, and has at most [`NAME_BYTES_MAX`].
 pub(super) fn printable(text: &[u8], what: &str) -> Result<String, Refusal> {
+    if text.len() > NAME_BYTES_MAX {
+        return Err(format!("ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes.").into());
+    }
     match text.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         true => Ok(String::from_utf8_lossy(text).into_owned()),
         false => Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into()),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_base::channels::{Delivery, Message, Subscriber, TOPICS_MAX, Topic};
+use caskade_base::pool::kept;
 use caskade_commands::spec::flags;
 use caskade_data::Part;
 
@@ -69,12 +70,18 @@ pub(super) fn ssubscribe(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 }
 
 fn subscribe_to(context: &mut Context<'_>, args: Args<'_>, topic: fn(Bytes) -> Topic) -> Handled {
-    let topics: Vec<Topic> = (1..args.len()).map(|index| topic(args.bytes(index))).collect();
+    // A slice of the read buffer would keep all of that in memory.
+    let topics = Vec::from_iter(args.from(1).map(|name| topic(Bytes::copy_from_slice(name))));
     let channels = context.server.plane.channels();
     let subscriber =
         context.client.subscriber.get_or_insert_with(|| Subscriber::of_client(channels, context.client.id));
-    if subscriber.topics().len() + topics.len() > TOPICS_MAX {
-        return Err(format!("ERR a client has at most {TOPICS_MAX} subscriptions").into());
+    let is_too_many = subscriber.topics().len() + topics.len() > TOPICS_MAX;
+    if is_too_many || !subscriber.admit(&topics) {
+        context.client.subscriber.take_if(|subscriber| subscriber.topics().is_empty());
+        return Err(Refusal::from(match is_too_many {
+            true => format!("ERR a client has at most {TOPICS_MAX} subscriptions"),
+            false => kept::refusal("the subscriptions of this connection", "none was added; use fewer"),
+        }));
     }
     for topic in topics {
         subscriber.subscribe(topic.clone());

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_base::databases::name_of;
-use caskade_base::tracking::{Inbox, Invalid, PREFIXES_MAX, Tracker};
+use caskade_base::pool::kept;
+use caskade_base::tracking::{Inbox, Invalid, PREFIXES_MAX, Tracker, memory_of};
 use caskade_commands::spec::flags;
 
 use super::command::{Command, Kind};
@@ -180,16 +181,23 @@ fn track(context: &mut Context<'_>, args: Args<'_>, options: Options) -> Handled
     prefixes.extend(options.prefixes);
     let redirect = options.target.as_ref().map_or(0, |(id, _)| *id);
     let (plane, client) = (&context.server.plane, &mut *context.client);
-    let (tracker, chosen) = match client.caching.take() {
-        Some(caching) => (caching.tracker, caching.chosen),
+    let mut new_memory = plane.kept().of_client();
+    let memory = client.caching.as_mut().map_or(&mut new_memory, |caching| &mut caching.prefix_memory);
+    if !memory.try_set(memory_of(&prefixes)) {
+        let remedy = "tracking is as it was; use fewer or shorter prefixes";
+        return Err(kept::refusal("the prefixes of this connection", remedy).into());
+    }
+    let (tracker, prefix_memory, chosen) = match client.caching.take() {
+        Some(caching) => (caching.tracker, caching.prefix_memory, caching.chosen),
         None => {
             let inbox = Arc::clone(&client.registered.inbox);
-            (Tracker::new(plane.tracking(), client.id, inbox), false)
+            (Tracker::new(plane.tracking(), client.id, inbox), new_memory, false)
         }
     };
     tracker.configure(options.target, (mode == Mode::Broadcast).then(|| prefixes.clone()));
     let no_loop = options.no_loop;
-    client.caching = Some(Box::new(Caching { tracker, mode, no_loop, redirect, prefixes, chosen }));
+    client.caching =
+        Some(Box::new(Caching { tracker, mode, no_loop, redirect, prefixes, prefix_memory, chosen }));
     plane.listen();
     context.ok()
 }

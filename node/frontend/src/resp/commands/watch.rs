@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_base::pool::kept::{self, Kept};
 use caskade_data::Plane;
 use caskade_kv::{Action, KEYS_MAX, Operation, Outcome};
 
@@ -13,6 +14,9 @@ use super::errors::unfitting;
 use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 use crate::resp::watched::{Watched, Watches};
+
+/// Memory of a watched key beside its name.
+const WATCHED_BYTES: usize = 320;
 
 pub(super) fn unwatch(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     context.client.watched = Watched::default();
@@ -26,7 +30,7 @@ pub(super) fn watch(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     let watched = Arc::clone(&context.client.watched);
     let plane = Arc::clone(&context.server.plane);
     let bytes_max = context.server.front_end.limits.message_bytes_max();
-    let keys = new_keys(&watched.lock(), args, bytes_max);
+    let keys = new_keys(&mut watched.lock(), plane.kept(), args, bytes_max);
     let added = async move {
         let added = async { add(&plane, &watched, &keys?).await };
         // A client that ignores the error must not run its transaction unguarded.
@@ -35,11 +39,17 @@ pub(super) fn watch(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     later(context, added, |(), to| to.ok())
 }
 
-/// Returns the keys that are not watched yet, each once. The others keep their first versions.
+/// Returns the keys that are not watched yet, each once, and reserves their memory. The others keep their
+/// first versions.
 ///
 /// # Errors
-/// All watched keys together would exceed the limits of a transaction.
-fn new_keys(watches: &Watches, args: Args<'_>, bytes_max: usize) -> Result<Vec<Bytes>, Refusal> {
+/// All watched keys together would exceed the limits of a transaction, or their part of the memory.
+fn new_keys(
+    watches: &mut Watches,
+    kept: &Arc<Kept>,
+    args: Args<'_>,
+    bytes_max: usize,
+) -> Result<Vec<Bytes>, Refusal> {
     let keys: BTreeSet<&[u8]> = args.from(1).filter(|key| !watches.versions.contains_key(*key)).collect();
     let bytes = watches.bytes + keys.iter().map(|key| key.len()).sum::<usize>();
     if watches.versions.len() + keys.len() > KEYS_MAX || bytes > bytes_max {
@@ -48,6 +58,11 @@ fn new_keys(watches: &Watches, args: Args<'_>, bytes_max: usize) -> Result<Vec<B
              are not watched, and EXEC will fail; send UNWATCH, and use smaller transactions"
         )
         .into());
+    }
+    let memory = bytes + WATCHED_BYTES * (watches.versions.len() + keys.len());
+    if !watches.holder.get_or_insert_with(|| kept.of_client()).try_set(memory) {
+        let remedy = "these keys are not watched, and EXEC will fail; send UNWATCH, and watch fewer keys";
+        return Err(kept::refusal("the watched keys of this connection", remedy).into());
     }
     // A slice of the read buffer would keep all of that in memory until EXEC.
     Ok(keys.into_iter().map(Bytes::copy_from_slice).collect())
