@@ -126,8 +126,8 @@ pub fn main() -> ExitCode {
 
 /// Runs `caskd` as [`main`] does. `--version` prints `version`.
 pub fn main_with_version(version: &'static str) -> ExitCode {
-    let line = ServerArgs::join_switches(arguments::take());
     fit_allocator();
+    let line = ServerArgs::join_switches(arguments::take());
     // Only this user may read the files that the process creates: data files hold the data that ACLs protect.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let matches = Args::command().long_version(version).try_get_matches_from(line);

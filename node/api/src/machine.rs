@@ -33,8 +33,18 @@ pub fn read(process: &Path, data_dir: &Path) -> io::Result<Machine> {
 pub fn memory_limit() -> Option<u64> {
     // These count address space, of which the allocator and the threads reserve more than they use.
     let usable = |bytes: u64| (bytes.saturating_sub(RESERVED_BYTES) / 2).max(bytes / 4);
-    let rlimits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current.map(usable));
-    rlimits.into_iter().chain([platform::memory_limit()]).flatten().min()
+    rlimit_bytes().map(usable).into_iter().chain(platform::memory_limit()).min()
+}
+
+/// Returns the lower one of this process's rlimits of data and of address space.
+pub fn rlimit_bytes() -> Option<u64> {
+    [Resource::Data, Resource::As].into_iter().filter_map(|resource| getrlimit(resource).current).min()
+}
+
+/// Returns the bytes of the kernel's buffers for sockets that count towards a limit of this process. Those
+/// that fit between this limit and the limits of its control groups do not count.
+pub fn socket_bytes(limit_bytes: u64) -> u64 {
+    platform::socket_bytes(limit_bytes)
 }
 
 /// Returns those of the files that exist, with their permissions.

@@ -359,7 +359,7 @@ settings! {
     /// Memory of the node, without the page cache. At 65 % of it the node warns. At 75 % it rejects writes
     /// that add data (OOM). Requests share the rest, and wait for it. The default of max_file_size shrinks to
     /// an eighth of it. auto: the least of the machine's memory, the limit of the control group, and under
-    /// half of an rlimit. 0: off.
+    /// half of an rlimit, read again each second. 0: off.
     memory_limit: Mark, FreeSpace, Mark::Auto;
     /// Time after which a sync or read of data_dir is overdue. The node then gives its partitions to nodes
     /// whose disks are quicker, and returns by itself.

@@ -4,15 +4,17 @@
 
 use std::ffi::{c_int, c_long};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use caskade_api::machine::{memory_limit, rlimit_bytes, socket_bytes};
 use caskade_base::disk::Mark;
 use caskade_base::machine;
 use caskade_base::pool::Pool;
 use caskade_config::{Settings, Source};
 use caskade_data::Plane;
 use mimalloc as _;
-use rustix::process::{Resource, getrlimit};
+use tokio::time::Instant;
 
 /// Part of the limit that the default size of a data file may have, and the lower bound of that size.
 const FILE_PARTS: u64 = 8;
@@ -25,8 +27,13 @@ const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 const ADVISED_LIMIT_BYTES: u64 = 256 << 20;
 /// Pause between two measurements once half of the limit is used, or if it is small.
 const NEAR_PAUSE: Duration = Duration::from_millis(100);
-/// The same pause otherwise.
+/// The same pause otherwise, and between two readings of the limit.
 const FAR_PAUSE: Duration = Duration::from_secs(1);
+/// Bytes of an rlimit for each of `worker_threads`. Stacks and the allocator's pages take a tenth of them.
+const WORKER_BYTES: u64 = 100 << 20;
+
+/// Whether `memory_limit` was `auto` before it got its size.
+static FOLLOWS_MACHINE: AtomicBool = AtomicBool::new(false);
 
 /// Milliseconds for which the allocator keeps freed memory while the guard measures often, and otherwise. In
 /// a second, large requests leave a quarter of a small limit behind.
@@ -50,7 +57,7 @@ unsafe extern "C" {
 pub(crate) fn fit_allocator() {
     // By default only whole huge pages return, so a full node would stay full after its keys are deleted.
     mi_option_set(PURGE_MIN_KIB, 64);
-    if [Resource::Data, Resource::As].into_iter().any(|resource| getrlimit(resource).current.is_some()) {
+    if rlimit_bytes().is_some() {
         mi_option_set(EAGER_COMMIT, 0);
         mi_option_set(ARENA_KIB, 32 << 10);
     }
@@ -74,8 +81,11 @@ pub(super) fn first_pool(settings: &Settings) -> Arc<Pool> {
 pub(crate) fn within_memory(mut settings: Settings) -> Settings {
     let is_default = |settings: &Settings, key: &str| settings.source(key) == Some(&Source::Default);
     if settings.memory_limit == Mark::Auto {
-        settings.memory_limit = Mark::Bytes(caskade_api::machine::memory_limit().unwrap_or(0));
+        settings.memory_limit = Mark::Bytes(memory_limit().unwrap_or(0));
+        FOLLOWS_MACHINE.store(true, Ordering::Relaxed);
     }
+    settings.worker_threads =
+        rlimit_bytes().map_or(settings.worker_threads, |bytes| workers_within(&settings, bytes));
     // A start holds the keys of the newest file in memory.
     if let Some(limit) = limit_of(&settings).filter(|_| is_default(&settings, "max_file_size")) {
         // Whole MiB, for people who read the settings.
@@ -89,7 +99,50 @@ pub(crate) fn within_memory(mut settings: Settings) -> Settings {
     settings
 }
 
-/// Tells the data plane the use of this limit, for as long as the node runs.
+/// Returns the setting `worker_threads` for an rlimit, which counts the memory that a thread only reserves.
+fn workers_within(settings: &Settings, rlimit_bytes: u64) -> u32 {
+    let most = u32::try_from(rlimit_bytes / WORKER_BYTES).unwrap_or(u32::MAX).max(1);
+    let processors = std::thread::available_parallelism().map_or(1, |count| count.get() as u32);
+    match settings.worker_threads {
+        0 if processors > most => most.min(processors.div_ceil(2)),
+        wanted if wanted > most => {
+            tracing::warn!(
+                "the rlimit of memory allows only {most} of the {wanted} worker_threads; raise it"
+            );
+            most
+        }
+        wanted => wanted,
+    }
+}
+
+/// The limit of the process, which its container may change while it runs.
+struct Limit {
+    bytes: u64,
+    /// The last reading, and its time.
+    read_bytes: u64,
+    read_at: Instant,
+}
+
+impl Limit {
+    /// Reads the limit and the buffers for sockets if that is due. Returns the limit in bytes.
+    fn follow(&mut self, plane: &Plane) -> u64 {
+        if self.read_at.elapsed() < FAR_PAUSE {
+            return self.bytes;
+        }
+        self.read_at = Instant::now();
+        if let Some(read_bytes) = FOLLOWS_MACHINE.load(Ordering::Relaxed).then(memory_limit).flatten() {
+            // A file that cannot be read hides its limit, so only two readings in a row raise it.
+            let bytes = std::mem::replace(&mut self.read_bytes, read_bytes).min(read_bytes);
+            if std::mem::replace(&mut self.bytes, bytes) != bytes {
+                tracing::info!("the memory limit is now {} MiB", bytes >> 20);
+            }
+        }
+        plane.memory().note_sockets(socket_bytes(self.bytes));
+        self.bytes
+    }
+}
+
+/// Reports the use of the limit to the data plane, for as long as the node runs. `limit`: that of its start.
 pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
     if limit < ADVISED_LIMIT_BYTES {
         tracing::warn!(
@@ -100,7 +153,9 @@ pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
         );
     }
     let mut has_huge_pages = false;
+    let mut present = Limit { bytes: limit, read_bytes: limit, read_at: Instant::now() };
     loop {
+        let limit = present.follow(&plane);
         let is_near = machine::memory().own > limit / 2;
         if is_near {
             // An idle allocator keeps its free memory for good.

@@ -32,9 +32,18 @@ pub(crate) fn facts(process: &Path, place: &Path) -> Machine {
 
 /// Returns the memory of the machine, or the lowest limit of this process's control groups.
 pub(crate) fn memory_limit() -> Option<u64> {
-    let of_groups = cgroup::limits(&text("/proc/self/cgroup"), Path::new("/sys/fs/cgroup"));
+    let of_groups = own_limits();
     let of_machine = memory_bytes(&text("/proc/meminfo"), "MemTotal:");
     of_groups.iter().map(|limit| limit.bytes).chain([of_machine]).filter(|bytes| *bytes > 0).min()
+}
+
+/// Returns the buffers for sockets that this process's control groups have no room for beside its limit.
+pub(crate) fn socket_bytes(limit_bytes: u64) -> u64 {
+    own_limits().iter().map(|limit| limit.sockets_beyond(limit_bytes)).max().unwrap_or(0)
+}
+
+fn own_limits() -> Vec<cgroup::Limit> {
+    cgroup::limits(&text("/proc/self/cgroup"), Path::new("/sys/fs/cgroup"))
 }
 
 fn text(path: impl AsRef<Path>) -> String {

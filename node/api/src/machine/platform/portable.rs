@@ -15,3 +15,8 @@ pub(crate) fn facts(_process: &Path, _place: &Path) -> Machine {
 pub(crate) fn memory_limit() -> Option<u64> {
     None
 }
+
+/// Returns 0: only Linux has control groups.
+pub(crate) fn socket_bytes(_limit_bytes: u64) -> u64 {
+    0
+}

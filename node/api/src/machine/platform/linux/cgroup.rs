@@ -10,6 +10,15 @@ pub(super) struct Limit {
     pub(super) bytes: u64,
     /// The page cache counts as available, as it does for a machine.
     pub(super) available_bytes: u64,
+    /// The kernel's buffers for the group's sockets. Only version 2 counts them towards the limit.
+    pub(super) socket_bytes: u64,
+}
+
+impl Limit {
+    /// Returns the buffers for sockets that do not fit beside a process which uses so many bytes.
+    pub(super) fn sockets_beyond(&self, process_bytes: u64) -> u64 {
+        self.socket_bytes.saturating_sub(self.bytes.saturating_sub(process_bytes))
+    }
 }
 
 /// Returns all limits. `groups`: the process's file `cgroup`; `root`: where the groups are mounted.
@@ -32,8 +41,10 @@ pub(super) fn limits(groups: &str, root: &Path) -> Vec<Limit> {
             let above =
                 figures.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit ")).map(number);
             let Some(bytes) = limit_files.iter().filter_map(limit).chain(above).min() else { continue };
-            let used = figures.lines().find_map(|line| line.strip_prefix(used)).map_or(0, number);
-            limits.push(Limit { bytes, available_bytes: bytes.saturating_sub(used) });
+            let figure = |name| figures.lines().find_map(|line| line.strip_prefix(name)).map_or(0, number);
+            let socket_bytes = figure("sock ");
+            let available_bytes = bytes.saturating_sub(figure(used) + socket_bytes);
+            limits.push(Limit { bytes, available_bytes, socket_bytes });
         }
     }
     limits
@@ -49,7 +60,7 @@ mod tests {
         for (file, content) in [
             ("system.slice/caskd.service/memory.max", "max\n"),
             ("system.slice/memory.max", "1000\n"),
-            ("system.slice/memory.stat", "anon_thp 1\nanon 300\nfile 650\n"),
+            ("system.slice/memory.stat", "anon_thp 1\nanon 300\nfile 550\nsock_throttled 9\nsock 100\n"),
             ("system.slice/memory.high", "max\n"),
             ("high/memory.max", "900\n"),
             ("high/memory.high", "800\n"),
@@ -64,10 +75,16 @@ mod tests {
             std::fs::write(file, content).unwrap();
         }
         let of = |groups| limits(groups, root.path());
-        assert_eq!(of("0::/system.slice/caskd.service\n"), [Limit { bytes: 1000, available_bytes: 700 }]);
-        assert_eq!(of("5:cpu:/a\n4:memory:/docker/a:b\n"), [Limit { bytes: 500, available_bytes: 0 }]);
-        assert_eq!(of("0::/high/only\n"), [400, 800].map(|bytes| Limit { bytes, available_bytes: bytes }));
-        assert_eq!(of("4:memory:/pod\n")[0], Limit { bytes: 300, available_bytes: 200 });
+        let limit = |bytes, available_bytes| Limit { bytes, available_bytes, socket_bytes: 0 };
+        let of_service = of("0::/system.slice/caskd.service\n");
+        assert_eq!(of_service, [Limit { socket_bytes: 100, ..limit(1000, 600) }]);
+        assert_eq!(
+            [2000, 1000, 950, 500].map(|bytes| of_service[0].sockets_beyond(bytes)),
+            [100, 100, 50, 0]
+        );
+        assert_eq!(of("5:cpu:/a\n4:memory:/docker/a:b\n"), [limit(500, 0)]);
+        assert_eq!(of("0::/high/only\n"), [400, 800].map(|bytes| limit(bytes, bytes)));
+        assert_eq!(of("4:memory:/pod\n")[0], limit(300, 200));
         assert_eq!(of("0::/user.slice\n"), []);
     }
 }
