@@ -352,7 +352,7 @@ mod tests {
                 gauge.pressure.memory_state == MemoryState::Full
             };
             let lasting = (0..100).map(|percent| percent << 20).find(is_full);
-            assert_eq!(lasting, Some((75 << 20).min((90 << 20) - VALUE_COPIES * value_bytes)));
+            assert_eq!(lasting, Some(u64::min(75 << 20, (90 << 20) - VALUE_COPIES * value_bytes)));
         }
     }
 
