@@ -52,6 +52,7 @@ mod history_follows;
 mod hostile_clients;
 mod hung_disk;
 mod imports;
+mod kept_state;
 mod kill_one;
 mod large_flush;
 mod large_keys;
