@@ -3,7 +3,7 @@
 //! This state is lasting memory: the pool shrinks by it, and no request waits for it. A holder that gets no
 //! more memory refuses its command, or drops its oldest entries.
 //!
-//! Invariant (R39): a holder grows only while it leaves as much of the bound free as it then has. This is the
+//! Invariant (R38): a holder grows only while it leaves as much of the bound free as it then has. This is the
 //! dynamic threshold of Choudhury and Hahne (1998). Each holder also has a minimum that nobody can take.
 
 use std::sync::Arc;
