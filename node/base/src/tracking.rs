@@ -166,6 +166,8 @@ impl Inbox {
 struct Caching {
     kept: Arc<Kept>,
     inbox: Arc<Inbox>,
+    /// Whether it gets invalidations. As in Redis, its reads stay remembered while it does not.
+    is_on: bool,
     /// The client that gets the invalidations in its place.
     target: Option<(u64, Arc<Inbox>)>,
     /// Prefixes of the keys of which the client wants all changes; `None`: of the keys that it has read.
@@ -213,6 +215,7 @@ impl Caching {
     /// Adds invalidations for the client, or for the one that gets them in its place.
     fn notify(&self, add: impl FnOnce(&mut Invalid)) {
         match &self.target {
+            _ if !self.is_on => {}
             Some((id, target)) if target.is_closed() => self.inbox.lose_target(*id),
             Some((_, target)) => target.add(&self.kept, |waiting| {
                 waiting.is_redirected = true;
@@ -468,6 +471,7 @@ impl Tracker {
         let caching = Caching {
             kept: Arc::clone(&tracking.kept),
             inbox,
+            is_on: true,
             target: None,
             prefixes: None,
             writing: BTreeMap::new(),
@@ -484,6 +488,18 @@ impl Tracker {
     pub fn configure(&self, target: Option<(u64, Arc<Inbox>)>, prefixes: Option<BTreeSet<Bytes>>) {
         if let Some(caching) = self.tracking.table.lock().clients.get_mut(&self.id) {
             (caching.target, caching.prefixes) = (target, prefixes);
+        }
+    }
+
+    /// Ends the invalidations for the client, or begins them again.
+    pub fn switch(&self, is_on: bool) {
+        let mut table = self.tracking.table.lock();
+        if let Some(caching) = table.clients.get_mut(&self.id).filter(|caching| caching.is_on != is_on) {
+            caching.is_on = is_on;
+            caching.target = None;
+            caching.prefixes = None;
+            caching.writing.clear();
+            self.tracking.clients.fetch_add(if is_on { 1 } else { usize::MAX }, Ordering::AcqRel);
         }
     }
 
@@ -579,12 +595,12 @@ impl Writer {
 
 impl Drop for Tracker {
     fn drop(&mut self) {
+        self.switch(false);
         let client = self.tracking.table.lock().clients.remove(&self.id);
         // One lock for each key, so that the writes of other clients do not wait for all of them.
         for (_, key) in client.into_iter().flat_map(|client| client.reads) {
             self.tracking.table.lock().forget(self.id, &key);
         }
-        self.tracking.clients.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -1,44 +1,16 @@
 """Clients that leave much state between their requests, or bytes in their sockets, beside a bystander."""
 
-import contextlib
-import os
-import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-from typing import Any
 
 from ..case import Run, case
-from ..client import Command, Connection, ReplyError
-from ..processes import Failure, memory_bytes
-from ..servers import Cluster, Servers, start_peer
-from .small_memory import FORK, MIB, errors_of, stand_by
+from ..client import Command, Connection
+from ..processes import Failure
+from ..servers import Cluster
+from .slow_clients import Load, Work, beside_redis
+from .small_memory import MIB, errors_of
 
-LIMIT_MIB = 256
 RLIMIT_MIB = 200
-SAMPLE_S = 0.02
-REDIS = f"--maxmemory {LIMIT_MIB}mb --maxmemory-clients 25% --appendonly no"
-# Time in which a node measures its memory again, and the bystander writes.
-SETTLE_S = 0.5
-
-# Returns the errors of clients that have done no harm. The connections in the list stay open for the measurement.
-Work = Callable[[int, list[Connection]], list[str]]
-
-
-def socket_bytes(port: int) -> int:
-    """Returns the bytes in the kernel's queues of a server's connections."""
-    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
-    return sum(int(queue, 16) for row in rows if row[1] == f"0100007F:{port:04X}" for queue in row[4].split(":"))
-
-
-def sample(server: Servers, peak_bytes: Any) -> None:
-    parent = os.getppid()
-    while os.getppid() == parent:
-        # A server that has ended has no such field.
-        with contextlib.suppress(OSError, IndexError):
-            used = memory_bytes(server.pids[0], "RssAnon") + socket_bytes(server.ports[0])
-            peak_bytes.value = max(peak_bytes.value, used)
-        time.sleep(SAMPLE_S)
 
 
 def until_refused(port: int, commands: Iterable[Command]) -> Connection:
@@ -50,7 +22,8 @@ def until_refused(port: int, commands: Iterable[Command]) -> Connection:
 def greedy(commands: Callable[[int], Iterable[Command]], modest: Command, clients: int = 8) -> Work:
     """Returns the load of clients that take all they get. Another client then sends a modest command."""
 
-    def work(port: int, kept: list[Connection]) -> list[str]:
+    def work(ports: list[int], kept: list[Connection]) -> list[str]:
+        port = ports[0]
         kept += [until_refused(port, commands(client)) for client in range(clients)]
         return errors_of(Connection(port), [modest])
 
@@ -87,7 +60,8 @@ def client_names(_client: int) -> Iterable[Command]:
     return [["CLIENT", "SETNAME", b"n" * 16 * MIB]]
 
 
-def short_scripts(port: int, _kept: list[Connection]) -> list[str]:
+def short_scripts(ports: list[int], _kept: list[Connection]) -> list[str]:
+    port = ports[0]
     connection = Connection(port)
     batches = ([["EVAL", f"return {batch}{number:03}", 0] for number in range(1000)] for batch in range(600))
     return [error for batch in batches for error in errors_of(connection, batch)]
@@ -97,13 +71,15 @@ def listeners(port: int, commands: Iterable[Command]) -> list[Connection]:
     return [until_refused(port, [command]) for command in commands]
 
 
-def deaf_monitors(port: int, kept: list[Connection]) -> list[str]:
+def deaf_monitors(ports: list[int], kept: list[Connection]) -> list[str]:
+    port = ports[0]
     kept += listeners(port, [["MONITOR"]] * 16)
     connection = Connection(port)
     return [error for _ in range(5000) for error in errors_of(connection, [["EXISTS", *[b"k" * 500] * 8]])]
 
 
-def deaf_beside_prompt(port: int, kept: list[Connection]) -> list[str]:
+def deaf_beside_prompt(ports: list[int], kept: list[Connection]) -> list[str]:
+    port = ports[0]
     kept += listeners(port, (["SUBSCRIBE", number] for number in range(12)))
     prompt, publisher = listeners(port, [["SUBSCRIBE", "prompt"]] * 3), Connection(port)
     text = b"m" * 6_000_000
@@ -117,7 +93,8 @@ def deaf_beside_prompt(port: int, kept: list[Connection]) -> list[str]:
     return []
 
 
-def full_sockets(port: int, kept: list[Connection]) -> list[str]:
+def full_sockets(ports: list[int], kept: list[Connection]) -> list[str]:
+    port = ports[0]
     kept += listeners(port, [["SUBSCRIBE", "news"]] * 100)
     publisher = Connection(port)
     return [error for _ in range(100) for error in errors_of(publisher, [["PUBLISH", "news", b"m" * 50_000]])]
@@ -135,27 +112,6 @@ LOADS: dict[str, tuple[str, Work]] = {
     "deaf_beside_prompt": ("12 subscribers do not read 6 MB each, and 3 others read", deaf_beside_prompt),
     "full_sockets": ("100 subscribers do not read 5 MB", full_sockets),
 }
-
-
-def measure(run: Run, label: str, server: Servers, work: Work) -> list[str]:
-    """Prints the row of a load, and returns its faults."""
-    peak_bytes, longest_s, errors = FORK.Value("q", 0), FORK.Value("d", 0), FORK.SimpleQueue()
-    bystander = FORK.Process(target=stand_by, args=(server.ports, longest_s, errors), daemon=True)
-    for process in (FORK.Process(target=sample, args=(server, peak_bytes), daemon=True), bystander):
-        process.start()
-        run.stack.callback(process.kill)
-    kept: list[Connection] = []
-    try:
-        faults = work(server.ports[0], kept)
-    except (ReplyError, OSError) as error:
-        faults = [str(error)]
-    time.sleep(SETTLE_S)
-    faults += [] if errors.empty() else [errors.get()]
-    faults += [] if bystander.is_alive() else ["the bystander has lost its connection"]
-    peak = f"{peak_bytes.value >> 20} MiB"
-    run.row(label, server.name, peak, f"{longest_s.value:.2f} s", "yes" if faults else "no")
-    run.stack.close()
-    return faults[:3] + [f"the server has {peak}"] * (peak_bytes.value > LIMIT_MIB * MIB)
 
 
 def fill_within_rlimit(run: Run) -> list[str]:
@@ -176,15 +132,7 @@ def fill_within_rlimit(run: Run) -> list[str]:
 @case("prlimit", loads=("watched_keys", "full_sockets"))
 def kept_state(run: Run, *, loads: tuple[str, ...] = (*LOADS, "rlimit"), peer: str = "redis-server") -> None:
     """State between requests within 256 MiB. Fails on a node beyond that, or on an error of a harmless client."""
-    run.table("load", "server", "peak with sockets", "longest wait of a bystander", "others get errors", labels=2)
-    failures = []
-    for label, work in (LOADS[name] for name in loads if name != "rlimit"):
-        if peer != "none":
-            redis = start_peer(run.stack, peer, "--save", "", *REDIS.split())
-            run.peers.add(redis.name)
-            measure(run, label, redis, work)
-        node = run.caskade(1, f"--memory-limit {LIMIT_MIB}M").servers()
-        failures += [f"{label}: {fault}" for fault in measure(run, label, node, work)]
+    failures = beside_redis(run, [Load(*LOADS[name]) for name in loads if name != "rlimit"], peer)
     if "rlimit" in loads:
         failures += [f"under an rlimit: {fault}" for fault in fill_within_rlimit(run)]
     if failures:

@@ -229,7 +229,7 @@ impl Shared {
             databases: Arc::default(),
             channels: Arc::new(Channels::within(&pool, &kept)),
             tracking: Arc::new(Tracking::within(&kept)),
-            listeners: Listeners::default(),
+            listeners: Listeners::beside(&pool),
             notifications: Notifications::default(),
             expired_keys: AtomicU64::default(),
             dropped_receipts_until_ms: AtomicU64::default(),

@@ -6,11 +6,13 @@
 //! here. The last call is answered with "all keys", because later changes could not be reported.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use caskade_base::databases::name_of;
 use caskade_base::id::{NodeId, Partition};
+use caskade_base::pool::Pool;
 use caskade_base::tracking::Invalidation;
 use caskade_cluster::net::{Responder, wire};
 use caskade_engine::slots::{PARTITIONS, partition_of};
@@ -21,6 +23,8 @@ use crate::message::Answer;
 
 /// Keys that listening nodes have read, over all partitions. Beyond it, a partition is reported as changed.
 const READ_KEYS_MAX: usize = 1 << 20;
+/// Bytes of the pool for each such key, which takes a sixteenth of that.
+const POOL_BYTES_PER_KEY: u64 = 1024;
 
 /// A node that listens.
 #[derive(Default)]
@@ -46,22 +50,23 @@ pub(crate) struct Listeners {
     /// Hash of a key and a node that has read it since it changed, for each partition.
     reads: Vec<Mutex<BTreeSet<(u64, NodeId)>>>,
     reads_len: AtomicUsize,
+    pool: Arc<Pool>,
     /// Whether a node has ever listened.
     has_any: AtomicBool,
 }
 
-impl Default for Listeners {
-    fn default() -> Self {
+impl Listeners {
+    /// Creates the table of a node, whose bound follows the size of its pool.
+    pub(crate) fn beside(pool: &Arc<Pool>) -> Self {
         Self {
+            pool: Arc::clone(pool),
             nodes: Mutex::default(),
             reads: (0..PARTITIONS).map(|_| Mutex::default()).collect(),
             reads_len: AtomicUsize::default(),
             has_any: AtomicBool::default(),
         }
     }
-}
 
-impl Listeners {
     /// Returns whether no node has listened since the start.
     pub(crate) fn is_idle(&self) -> bool {
         !self.has_any.load(Ordering::Acquire)
@@ -82,11 +87,12 @@ impl Listeners {
 
     /// Notes that a node reads these keys next.
     pub(crate) fn note_reads(&self, node: NodeId, keys: &[Bytes]) {
+        let most = READ_KEYS_MAX.min((self.pool.size() / POOL_BYTES_PER_KEY) as usize);
         for key in keys {
             let partition = partition_of(key);
             let Some(reads) = self.reads.get(usize::from(partition)) else { continue };
             let is_new = reads.lock().insert((xxh3_64(key), node));
-            if is_new && self.reads_len.fetch_add(1, Ordering::Relaxed) >= READ_KEYS_MAX {
+            if is_new && self.reads_len.fetch_add(1, Ordering::Relaxed) >= most {
                 self.report_partition(partition);
             }
         }
@@ -135,8 +141,6 @@ impl Listeners {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::message::MESSAGE_BYTES_MAX;
 
@@ -156,7 +160,8 @@ mod tests {
 
     #[test]
     fn node_hears_of_the_keys_that_it_has_read_once_and_of_everything_at_its_last_call() {
-        let (listeners, node, heard) = (Listeners::default(), NodeId::from_bytes([1; 32]), Heard::default());
+        let (listeners, node, heard) =
+            (Listeners::beside(&Arc::default()), NodeId::from_bytes([1; 32]), Heard::default());
         let (a, b) = (Bytes::from("{t}a"), Bytes::from("{t}b"));
         let partition = partition_of(&a);
         (0..3).for_each(|_| listen(&listeners, node, 1, &[], &heard));
@@ -174,7 +179,7 @@ mod tests {
 
     #[test]
     fn calls_of_a_broken_link_are_not_used() {
-        let (listeners, node) = (Listeners::default(), NodeId::from_bytes([1; 32]));
+        let (listeners, node) = (Listeners::beside(&Arc::default()), NodeId::from_bytes([1; 32]));
         let (old, new) = (Heard::default(), Heard::default());
         (0..3).for_each(|_| listen(&listeners, node, 5, &["x"], &old));
         (0..3).for_each(|_| listen(&listeners, node, 6, &["a"], &new));

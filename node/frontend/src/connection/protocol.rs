@@ -91,9 +91,6 @@ pub(crate) trait ClientProtocol: Send + Sized + 'static {
     /// Returns the part of the state that all front ends share.
     fn context(state: &Self::State) -> &FrontEndContext;
 
-    /// Ends what runs on behalf of the protocol when all its connections have ended.
-    fn stop(_state: &Self::State) {}
-
     /// Creates the state of a connection.
     fn new(state: Arc<Self::State>, accepted: Accepted) -> Self;
 

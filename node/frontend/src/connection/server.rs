@@ -53,8 +53,7 @@ pub(crate) async fn run<P: ClientProtocol>(
     held: Vec<Held>,
     stopping: watch::Receiver<bool>,
 ) {
-    accept::<P>(Arc::clone(&state), Port::Clients(listener), held, stopping).await;
-    P::stop(&state);
+    accept::<P>(state, Port::Clients(listener), held, stopping).await;
 }
 
 /// Serves one port in the same way.

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use caskade_base::channels::Subscriber;
 use caskade_base::pool::weight_of;
+use caskade_base::tracking::Tracker;
 use caskade_data::Monitor;
 use parking_lot::Mutex;
 
@@ -133,6 +134,8 @@ pub(super) struct Client {
     pub(super) scans: u32,
     /// Set if the client caches values (CLIENT TRACKING).
     pub(super) caching: Option<Box<Caching>>,
+    /// Set while it has turned that off: its earlier reads count again when it turns it on.
+    pub(super) former_tracker: Option<Tracker>,
     /// Keys of the command that begins, if the client caches values.
     pub(super) seen: Option<Box<Seen>>,
     /// State of a script that `scripting` keeps for the next one of this client.
@@ -176,6 +179,7 @@ impl Client {
             called: ScriptLines::default(),
             scans: 0,
             caching: None,
+            former_tracker: None,
             seen: None,
             calls: None,
             session,
@@ -186,6 +190,14 @@ impl Client {
     #[inline]
     pub(super) fn knows(&self, command: &Command) -> bool {
         !self.is_of_sentinel || SENTINEL_COMMANDS.split(' ').any(|name| name == command.name)
+    }
+
+    /// Ends its invalidations.
+    pub(super) fn end_caching(&mut self) {
+        if let Some(caching) = self.caching.take() {
+            caching.tracker.switch(false);
+            self.former_tracker = Some(caching.tracker);
+        }
     }
 
     /// Sends the invalidations that are due once the reply to a command is written.

@@ -73,7 +73,7 @@ pub(super) fn reset(context: &mut Context<'_>, _args: Args<'_>) -> Handled {
     client.watched = Default::default();
     client.subscriber = None;
     client.set_monitor(None);
-    client.caching = None;
+    client.end_caching();
     client.replies = Replies::On;
     client.protocol = Protocol::Resp2;
     client.session = context.server.access().session();

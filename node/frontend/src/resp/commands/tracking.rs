@@ -165,7 +165,7 @@ pub(super) fn tracking(context: &mut Context<'_>, args: Args<'_>) -> Handled {
 
 fn track(context: &mut Context<'_>, args: Args<'_>, options: Options) -> Handled {
     if args.get(2).eq_ignore_ascii_case(b"off") {
-        context.client.caching = None;
+        context.client.end_caching();
         return context.ok();
     }
     if !args.get(2).eq_ignore_ascii_case(b"on") {
@@ -191,7 +191,8 @@ fn track(context: &mut Context<'_>, args: Args<'_>, options: Options) -> Handled
         Some(caching) => (caching.tracker, caching.prefix_memory, caching.chosen),
         None => {
             let inbox = Arc::clone(&client.registered.inbox);
-            (Tracker::new(plane.tracking(), client.id, inbox), new_memory, false)
+            let former = client.former_tracker.take().inspect(|tracker| tracker.switch(true));
+            (former.unwrap_or_else(|| Tracker::new(plane.tracking(), client.id, inbox)), new_memory, false)
         }
     };
     tracker.configure(options.target, (mode == Mode::Broadcast).then(|| prefixes.clone()));
