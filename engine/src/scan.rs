@@ -36,7 +36,7 @@ const STEP_MAX: usize = 64;
 
 /// Limit of the keys in a page, whatever the caller requests.
 const PAGE_KEYS_MAX: usize = 10_000;
-/// Bytes that a page of a partition has for each key that was asked for. It ends early if its keys are longer.
+/// Bytes that a page of a partition has for each key that was asked for. Longer keys end it early.
 pub const PAGE_BYTES_PER_KEY: usize = 256;
 
 /// Entries that the plan of a walk takes from a partition under one lock.

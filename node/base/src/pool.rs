@@ -19,18 +19,19 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 pub use self::holders::Holder;
 pub use self::meter::{Meter, Part};
 pub use self::queue::Arrival;
 use caskade_kv::Failure;
 
-use self::answers::Encodings;
 use self::holders::Holders;
 use self::queue::Queue;
 
@@ -69,8 +70,8 @@ pub fn weight_of(commands: usize, arguments: usize, bytes: usize) -> u64 {
 /// The purpose of a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// What moves at the pace of a client: requests that arrive, open transactions, blocked commands, and
-    /// replies. An answer that is not encoded yet has the room for that, too.
+    /// The bytes that move at the pace of a client: requests that arrive, open transactions, blocked
+    /// commands, and replies. An answer that is not encoded yet has the room for that, too.
     Clients,
     /// The commands that are complete and may run, with all their copies.
     Requests,
@@ -147,7 +148,8 @@ pub struct Pool {
     /// Those of the first shares.
     queues: [Queue; 3],
     holders: Holders,
-    encodings: Encodings,
+    /// The room for the encoding of each large value, by the address of that value.
+    encodings: Mutex<BTreeMap<usize, Grant>>,
 }
 
 impl Default for Pool {
@@ -165,7 +167,7 @@ impl Default for Pool {
             given_up: AtomicU64::default(),
             queues: Default::default(),
             holders: Holders::default(),
-            encodings: Encodings::default(),
+            encodings: Mutex::default(),
         }
     }
 }
@@ -273,7 +275,7 @@ impl Pool {
 
     /// Returns an empty grant.
     pub fn grant(self: &Arc<Self>, share: Share) -> Grant {
-        Grant { pool: Arc::clone(self), share, bytes: 0, has_turn: false }
+        Grant { pool: Arc::clone(self), share, bytes: 0, has_turn: false, is_whole: false }
     }
 
     /// Counts memory that is already allocated.
@@ -324,6 +326,8 @@ pub struct Grant {
     share: Share,
     bytes: u64,
     has_turn: bool,
+    /// Whether it asks for all that an unfinished request needs, and so will not wait while it has that.
+    is_whole: bool,
 }
 
 /// A buffer that returns its grant.
@@ -402,7 +406,7 @@ impl Grant {
 
     /// Returns whether a grant of this size goes before the large ones that wait.
     fn may_pass(&self, bytes: u64) -> bool {
-        self.is_ordinary(bytes) || self.has_turn
+        self.is_ordinary(bytes) || self.has_turn || self.is_whole
     }
 
     /// Returns the new sums of all grants, and of those of its share.
@@ -452,9 +456,10 @@ impl Grant {
         let bound = pool.bound(is_ordinary.into());
         let part = pool.part_of_clients();
         match self.share {
+            Share::Clients if self.has_turn => all <= bound && self.bytes <= part,
             Share::Clients if is_small => all <= bound && pool.holders.first_bytes() <= part,
-            // The other half is for replies, and for the request that has the turn.
-            Share::Clients => all <= bound && (of_share <= part / 2 || self.has_turn && self.bytes <= part),
+            // Requests that may wait again leave half of the part to those that will not.
+            Share::Clients => all <= bound && of_share <= if self.is_whole { part } else { part / 2 },
             // A part of the pool stays free for the work of these requests.
             Share::Requests => {
                 all <= bound && of_share + pool.part(PART_PERCENT) <= bound && (is_ordinary || others <= part)

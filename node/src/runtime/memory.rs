@@ -29,6 +29,8 @@ const ADVISED_LIMIT_BYTES: u64 = 256 << 20;
 const NEAR_PAUSE: Duration = Duration::from_millis(100);
 /// The same pause otherwise, and between two readings of the limit.
 const FAR_PAUSE: Duration = Duration::from_secs(1);
+/// Part of the limit by which the process may grow before the allocator has to return its free memory.
+const UNCOLLECTED_PARTS: u64 = 32;
 /// Bytes of an rlimit for each of `worker_threads`. Stacks and the allocator's pages take a tenth of them.
 const WORKER_BYTES: u64 = 100 << 20;
 
@@ -153,15 +155,21 @@ pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
         );
     }
     let mut has_huge_pages = false;
+    let mut collected = 0;
     let mut present = Limit { bytes: limit, read_bytes: limit, read_at: Instant::now() };
     loop {
         let limit = present.follow(&plane);
-        let is_near = machine::memory().own > limit / 2;
-        if is_near {
-            // An idle allocator keeps its free memory for good.
+        let uncollected = machine::memory().own;
+        let is_near = uncollected > limit / 2;
+        // An idle allocator keeps its free memory for good, and the pool would shrink by that.
+        let collects = is_near || uncollected > collected + limit / UNCOLLECTED_PARTS;
+        if collects {
             mi_collect(true);
         }
         let own = machine::memory().own;
+        // The memory of a request that runs now is freed later.
+        let is_calm = plane.pool().figures().granted_bytes < limit / UNCOLLECTED_PARTS;
+        collected = if collects && is_calm { own } else { collected.min(own) };
         plane.memory().note_own(limit, own);
         if !has_huge_pages && plane.pressure().memory_used_bytes > HUGE_PAGES_FROM_BYTES {
             has_huge_pages = true;

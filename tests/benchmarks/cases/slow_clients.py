@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import socket
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +11,7 @@ from typing import Any, NamedTuple
 
 from ..case import PLACEMENTS, Run, case
 from ..client import Command, Connection, ReplyError, encode
+from ..closed_loop import allow_connections
 from ..processes import Failure, memory_bytes
 from ..servers import Servers, start_peer
 from .small_memory import FORK, MIB, at_once, errors_of
@@ -91,6 +93,7 @@ def stopping(commands: Sequence[Command], count: int = 80) -> Work:
     """Returns clients that send all but the end of some commands, and read nothing."""
 
     def work(ports: list[int], kept: list[Connection]) -> list[str]:
+        allow_connections(count)
         kept += [Connection(ports[0]) for _ in range(count)]
         for connection in kept:
             connection.socket.sendall(encode(*commands)[:-10])
@@ -103,6 +106,30 @@ def stopping(commands: Sequence[Command], count: int = 80) -> Work:
 def unread_replies(ports: list[int], kept: list[Connection]) -> list[str]:
     Connection(ports[0]).ask("SET", "value", b"v" * 2 * MIB)
     return stopping([["GET", "value"]] * 5, 200)(ports, kept)
+
+
+def stopped_uploads(ports: list[int], kept: list[Connection]) -> list[str]:
+    """Lets clients stop within values that do not fit together, and then writes a moderate one."""
+    kept += [Connection(ports[0]) for _ in range(20)]
+    request = encode(["SET", "upload", b"v" * 8 * MIB])[:-MIB]
+    with ThreadPoolExecutor(len(kept)) as threads:
+        uploads = [threads.submit(connection.socket.sendall, request) for connection in kept]
+        time.sleep(1)
+        errors = errors_of(Connection(ports[0]), [["SET", "moderate", b"v" * MIB]])
+        errors += ["a moderate value has waited for all uploads"] * all(upload.done() for upload in uploads)
+        for connection in kept:
+            with contextlib.suppress(OSError):
+                connection.socket.shutdown(socket.SHUT_RDWR)
+    return errors
+
+
+def repeated_upload(ports: list[int], _kept: list[Connection]) -> list[str]:
+    errors: list[str] = []
+    for _ in range(3):
+        errors += errors_of(Connection(ports[0]), [["SET", "upload", b"v" * 30 * MIB]])
+        # The node measures its memory without that request.
+        time.sleep(STEPS * STEP_S / 2)
+    return errors
 
 
 def transaction(writes: int, size: int) -> list[Command]:
@@ -133,6 +160,9 @@ LOADS = {
     "steady_uploads": Load("three steady uploads of 40 MB", steady_uploads(3, 40_000_000), 1024),
     "stopped_values": Load("80 clients stop within 250 KB", stopping([["SET", "key", b"v" * 250_000]])),
     "stopped_transactions": Load("80 clients stop within a MULTI of 500", stopping(transaction(500, 200))),
+    "stopped_crowd": Load("3,000 clients stop within a MULTI of 30 KB", stopping(transaction(60, 500), 3000)),
+    "stopped_uploads": Load("20 clients stop within 8 MiB", stopped_uploads),
+    "repeated_upload": Load("three SET of 30 MiB, with pauses", repeated_upload),
     "unread_replies": Load("200 clients do not read 8 MiB each", unread_replies),
     "long_transactions": Load("six MULTI of 55,000 SET", all_at_once(lambda: [transaction(55_000, 10)] * 6)),
     "repeated_names": Load(

@@ -88,7 +88,7 @@ fn many_keys(wire: &mut Wire) -> Result<()> {
                 &format!("SORT many BY n* LIMIT 1 1 GET # GET n* {}", absent.join(" ")),
                 "[65998 -65998 nil nil ",
             ),
-            (&format!("SORT many BY n* {}", absent.join(" ")), "ERR the patterns of SORT name more than"),
+            (&format!("SORT many BY n* {}", absent.join(" ")), "-ERR the patterns of SORT name more than"),
             (&format!("MULTI; SORT many BY n* LIMIT 1 1 GET # {}; EXEC", absent.join(" ")), "[[65998 nil "),
             ("SORT many BY n* STORE out; LRANGE out -2 -1", "[1 0]"),
             ("MULTI; SORT many BY n*; EXEC", "[[65999 65998 "),

@@ -1,17 +1,11 @@
 //! Counts answers from the end of their work until their clients have them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caskade_kv::Outcome;
-use parking_lot::Mutex;
 
 use super::{Grant, Pool, READ_COPIES, SMALL_BYTES, Share};
-
-/// The room for the encoding of each large value, by the address of that value.
-#[derive(Debug, Default)]
-pub(super) struct Encodings(Mutex<BTreeMap<usize, Grant>>);
 
 /// A large value, which its connection may send without a copy.
 struct LargeValue {
@@ -39,7 +33,7 @@ impl Pool {
             Outcome::Entry(Some(entry)) if bytes >= SMALL_BYTES => {
                 let value = std::mem::take(&mut entry.value);
                 let encoding = self.count(Share::Clients, bytes);
-                self.encodings.0.lock().insert(value.as_ptr().addr(), encoding);
+                self.encodings.lock().insert(value.as_ptr().addr(), encoding);
                 entry.value =
                     Bytes::from_owner(LargeValue { value, grant: self.count(Share::Clients, bytes) });
             }
@@ -66,7 +60,7 @@ impl Pool {
 
     /// Returns the room for the encoding of a value that is sent as it is.
     pub fn forgo_encoding(&self, value: &[u8]) {
-        self.encodings.0.lock().remove(&value.as_ptr().addr());
+        self.encodings.lock().remove(&value.as_ptr().addr());
     }
 
     fn keep_with(self: &Arc<Self>, text: Option<&mut Bytes>, bytes: u64) {

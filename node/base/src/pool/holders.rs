@@ -55,6 +55,12 @@ impl Pool {
         Holder { grant: self.grant(Share::Clients), first_bytes: 0, moved_bytes: 0, waited: Duration::ZERO }
     }
 
+    /// Returns whether requests that grow by so many bytes may have to wait for each other.
+    #[inline]
+    pub fn is_contended(&self, more: u64) -> bool {
+        self.granted_to(Share::Clients) + more > self.part_of_clients() / 2
+    }
+
     /// Returns whether so many connections hold memory that small requests may soon have no room.
     pub fn has_many_holders(&self) -> bool {
         self.holders.first_bytes() > self.part_of_clients() / 2
@@ -128,6 +134,12 @@ impl Holder {
             self.note_size(bytes);
             self.grant.set(bytes);
         }
+    }
+
+    /// Notes whether the sizes that it asks for next cover the whole of its unfinished request.
+    #[inline]
+    pub fn set_whole(&mut self, is_whole: bool) {
+        self.grant.is_whole = is_whole;
     }
 
     /// See [`Grant::try_set`].

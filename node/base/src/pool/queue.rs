@@ -101,6 +101,12 @@ impl Place<'_> {
     fn is_first(&self) -> bool {
         self.queue.waiters.lock().keys().next() == Some(&self.rank)
     }
+
+    /// Returns whether only waiters that pass the queue are before it.
+    fn is_first_of_its_kind(&self) -> bool {
+        let waiters = self.queue.waiters.lock();
+        waiters.range(..self.rank).next_back().is_none_or(|(before, _)| before.0 != self.rank.0)
+    }
 }
 
 impl Drop for Place<'_> {
@@ -130,7 +136,10 @@ impl Grant {
             self.wait_briefly(bytes).await;
             return Ok(());
         };
+        // Of the requests that ask for all at once, the shortest comes first. The turn serves the others.
+        let arrival = if self.is_whole { Arrival(bytes) } else { arrival };
         let place = queue.enter(!self.may_pass(bytes), arrival, bytes - self.bytes);
+        let began = Instant::now();
         let (mut releases, mut since) = (pool.releases.load(Relaxed), Instant::now());
         loop {
             if bytes > pool.largest(self.share) {
@@ -145,8 +154,9 @@ impl Grant {
                 true => Urgency::Stuck,
                 false => Urgency::None,
             };
-            if is_first || is_stuck || self.may_pass(bytes) {
-                if self.grow(bytes, urgency) || self.grow_in_turn(bytes) {
+            if is_stuck || self.may_pass(bytes) || place.is_first_of_its_kind() {
+                let wants_turn = !self.may_pass(bytes) || began.elapsed() >= LAST_AFTER;
+                if self.grow(bytes, urgency) || wants_turn && self.grow_in_turn(bytes) {
                     return Ok(());
                 }
                 pool.close_slowest(self.share, self.is_small(bytes));
@@ -162,9 +172,8 @@ impl Grant {
 
     /// Takes the turn of the clients, if it is free and gives the grant this size.
     fn grow_in_turn(&mut self, bytes: u64) -> bool {
-        let wants_turn =
-            self.share == Share::Clients && !self.is_small(bytes) && !PoolBug::GrowersHaveNoTurn.is_planted();
-        if !wants_turn || self.pool.is_turn_taken.swap(true, Relaxed) {
+        let has_turns = self.share == Share::Clients && !PoolBug::GrowersHaveNoTurn.is_planted();
+        if !has_turns || self.pool.is_turn_taken.swap(true, Relaxed) {
             return false;
         }
         self.has_turn = true;

@@ -24,9 +24,9 @@ pub(crate) const UNREAD: &str = "out of memory: the requests that wait behind un
     client_buffer_bytes, or a quarter of the node's free memory. This connection is closed; commands without \
     a reply were not executed. Read replies while you send, or send less at once";
 /// Error reply to a slow client whose memory others need.
-const SLOW: &str = "out of memory: other clients need the memory of this unfinished request. This connection \
-    is closed, and the request was not executed. Send requests without a pause, or give the node more memory \
-    (memory_limit)";
+const SLOW: &str = "out of memory: other clients need the memory of this unfinished or blocked request. This \
+    connection is closed, and the request was not executed. Send large requests without a pause, block on \
+    fewer keys, or give the node more memory (memory_limit, client_buffer_bytes)";
 /// Error reply to a client whose request has waited for memory in vain.
 const STUCK: &str = "out of memory: other requests keep the memory of this node. This connection is closed, \
     and the request was not executed. Retry later, or give the node more memory (memory_limit)";
@@ -143,9 +143,11 @@ impl ConnectionMemory {
     }
 
     /// Does the same for bytes that it is about to hold, if the pool has room. Returns whether it did.
+    /// `is_whole`: its unfinished request needs no more.
     #[inline]
     #[must_use]
-    pub(crate) fn try_hold(&mut self, bytes: u64) -> bool {
+    pub(crate) fn try_hold(&mut self, bytes: u64, is_whole: bool) -> bool {
+        self.held.set_whole(is_whole);
         self.held.try_set(bytes.saturating_sub(FREE_BYTES))
     }
 
@@ -303,9 +305,17 @@ impl ConnectionMemory {
     }
 }
 
-fn beyond_memory(share: Share, needed: u64, largest: u64) -> String {
-    let text = Failure::beyond_memory(needed, largest).to_string();
-    if share == Share::Clients { text + "; client_buffer_bytes also bounds its length" } else { text }
+/// Returns the error for a request that can never have so much memory of a share.
+pub(crate) fn beyond_memory(share: Share, needed: u64, largest: u64) -> String {
+    if share != Share::Clients {
+        return Failure::beyond_memory(needed, largest).to_string();
+    }
+    format!(
+        "out of memory: the request needs at least {} KiB while it arrives, and client_buffer_bytes allows \
+         {} KiB; nothing was done; raise that setting, or send less in one command or transaction",
+        needed.div_ceil(1 << 10),
+        largest >> 10
+    )
 }
 
 #[cfg(test)]

@@ -206,6 +206,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             let may_read = wants_input && lack == Need::Nothing;
             let is_idle = self.pipeline.is_empty();
             let need = self.need(halt, lack);
+            let input = may_read.then_some(&mut self.input);
             // Biased: CLIENT KILL and complete replies come before new input, so that input cannot starve
             // them.
             tokio::select! {
@@ -216,7 +217,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                     Interrupt::Resume => {}
                 },
                 () = self.pipeline.front_settled() => {}
-                read = next_input(&mut self.stream, may_read.then_some(&mut self.input), self.probe) => match read {
+                read = next_input(&mut self.stream, input, self.probe) => match read {
                     Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
                         return self.end_without_memory(UNREAD).await;
                     }

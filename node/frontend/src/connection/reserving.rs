@@ -24,6 +24,8 @@ const LONG_REQUEST_BYTES: usize = 128 << 10;
 const GROWTH_PARTS: usize = 4;
 /// Memory that a byte of short commands takes in an open transaction.
 const QUEUED_COPIES: usize = 4;
+/// Memory up to which a request of unknown length is taken to have arrived. A full socket has more.
+const ARRIVED_BYTES_MAX: u64 = 512 << 10;
 
 /// Returns whether a buffer is larger than those of pipelines, and so grows only when it is full.
 fn is_long(bytes: usize) -> bool {
@@ -84,44 +86,64 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     #[inline]
     fn make_room(&mut self, halt: Halt, wanted: usize, resting: u64) -> Need {
         let held = self.held_bytes() + resting;
-        let room = self.room(halt, wanted);
-        let mut more = (self.input.len() + room).saturating_sub(self.input.capacity()) as u64;
+        let mut room = self.room(halt, wanted);
+        let mut more = (self.input.len() + room).saturating_sub(self.input.capacity());
         if self.protocol.is_in_transaction() {
             // Its commands are copied out of the input.
-            more += self.memory.room(0, 0) as u64;
+            more += self.memory.room(0, 0);
         }
-        if more > 0 && self.stream.pool().has_many_holders() && self.will_be_large(held, wanted) {
+        let is_contended = more > 0 && self.stream.pool().is_contended(more as u64);
+        let rest = is_contended.then(|| self.rest_of_request(held, wanted)).flatten();
+        match rest {
+            Some(rest) => {
+                room = room.max(wanted);
+                more = more.max(rest);
+            }
             // It queues now, so that the requests which wait do not fill the room of ordinary ones.
-            more = more.max((2 * SMALL_BYTES).saturating_sub(held));
+            None if is_contended && self.is_unfinished() => {
+                more = more.max((2 * SMALL_BYTES).saturating_sub(held) as usize);
+            }
+            None => {}
         }
         if more == 0 {
             self.memory.hold(held);
-        } else if !self.memory.try_hold(held + more) {
+        } else if !self.memory.try_hold(held + more as u64, rest.is_some()) {
             self.memory.hold(held);
-            return Need::Held(held + more);
+            return Need::Held(held + more as u64);
         }
         self.grow_input(room);
         Need::Nothing
     }
 
-    /// Returns whether the unfinished request is known to need more than a small grant.
+    /// Returns the further memory with which the unfinished request need not wait again, if that is known and
+    /// moderate. Requests that wait with a part of their memory would keep it from all others.
     #[cold]
-    fn will_be_large(&self, held: u64, wanted: usize) -> bool {
-        if !self.protocol.is_in_transaction() {
-            return (self.input.len() + wanted) as u64 > SMALL_BYTES;
-        }
-        held + (wanted + QUEUED_COPIES * (self.unread_bytes)(&self.stream.stream)) as u64 > SMALL_BYTES
+    fn rest_of_request(&self, held: u64, wanted: usize) -> Option<usize> {
+        let unread = || (self.unread_bytes)(&self.stream.stream);
+        let (rest, most) = if self.protocol.is_in_transaction() {
+            (wanted.max(QUEUED_COPIES * unread()), ARRIVED_BYTES_MAX)
+        } else if wanted >= self.input.len() || !is_long(self.input.len()) {
+            (wanted, u64::MAX)
+        } else {
+            (wanted.max(unread()), ARRIVED_BYTES_MAX)
+        };
+        let half = self.stream.pool().part_of_clients() / 2;
+        (self.is_unfinished() && held + rest as u64 <= most.min(half)).then_some(rest)
+    }
+
+    #[inline]
+    fn is_unfinished(&self) -> bool {
+        !self.input.is_empty() || self.protocol.is_in_transaction()
     }
 
     /// Returns that for which the connection waits next, if it has this lack.
     #[inline]
     pub(super) fn need(&self, halt: Halt, lack: Need) -> Need {
         let is_idle = self.pipeline.is_empty();
-        let is_unfinished = || !self.input.is_empty() || self.protocol.is_in_transaction();
         match lack {
             _ if !self.memory.holds_any() && lack == Need::Nothing => Need::Nothing,
             _ if self.protocol.is_blocked(halt) => Need::Client(self.memory.held_bytes()),
-            Need::Nothing if is_idle && halt == Halt::OutOfInput && is_unfinished() => {
+            Need::Nothing if is_idle && halt == Halt::OutOfInput && self.is_unfinished() => {
                 Need::Client(self.memory.held_bytes())
             }
             // The replies that are pending return their memory without a wait.
@@ -130,8 +152,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         }
     }
 
-    /// Reserves the memory of the requests that were parsed last, from so many bytes of input. Returns whether
-    /// it did.
+    /// Reserves the memory of the requests that were parsed last, from so many bytes of input. Returns
+    /// whether it did.
     #[inline]
     pub(super) fn reserve_parsed(&mut self, unparsed: usize) -> bool {
         if unparsed > LONG_REQUEST_BYTES && self.input.len() < unparsed / 2 {

@@ -104,7 +104,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                 }
                 () = self.protocol.killed() => return Err(io::ErrorKind::ConnectionAborted.into()),
                 () = self.memory.until_unread(bytes as u64, since) => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its replies"));
+                    let text = "the client does not read its replies";
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, text));
                 }
                 () = left => {}
                 () = sleep(pause) => {}

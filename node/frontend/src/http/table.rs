@@ -186,7 +186,7 @@ pub(super) static METRICS: &[Metric] = metrics! {
 
     "connected_clients", "Open client connections", Gauge |f| count(f.clients.connections);
     "max_clients", "Client connections that the node accepts at one time", Gauge |f| count(f.clients_max);
-    "client_buffers" / "bytes", "Unfinished requests and unsent replies of clients", Gauge |f| count(f.buffer_bytes);
+    "client_buffers" / "bytes", "Unfinished requests and unsent replies", Gauge |f| count(f.buffer_bytes);
     "connections_accepted", "Client connections accepted", Counter |f| count(f.clients.connections_total);
     "connections_rejected", "Client connections rejected: too many, protected mode, failed TLS handshake",
         Counters |f| by("reason", [

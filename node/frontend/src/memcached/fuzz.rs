@@ -23,7 +23,7 @@ fn read<'a>(parts: impl Iterator<Item = &'a [u8]>) -> Vec<Request> {
                 return requests;
             }
         }
-        assert!(input.len() <= WAITING_BYTES_MAX && parser.wanted(&input) <= input.len());
+        assert!(input.len() <= WAITING_BYTES_MAX);
     }
     requests
 }

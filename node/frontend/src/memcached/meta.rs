@@ -182,12 +182,12 @@ impl Flags {
     }
 
     /// Returns the step that must precede the command. `action`: one that the command needs apart from t.
-    fn first_step(&self, action: Option<Action>) -> Option<FirstStep> {
+    fn first_step(&self, action: Option<Action>) -> Option<Box<FirstStep>> {
         let shows_former_ttl = self.is_ttl_early && self.exptime.is_some();
         let is_replaced = |exptime: &i64| self.vivify.is_some() && *exptime != self.last_exptime;
         let ttl_of_created = self.exptime_at_ttl.filter(is_replaced).map(expiry);
         let action = action.or((shows_former_ttl || ttl_of_created.is_some()).then_some(Action::Inspect))?;
-        Some(FirstStep { action, shows_former_ttl, ttl_of_created })
+        Some(Box::new(FirstStep { action, shows_former_ttl, ttl_of_created }))
     }
 }
 

@@ -68,7 +68,7 @@ pub(super) struct MetaReply {
     /// Whether the cas value of a write is a [token](super::last_reads).
     pub(super) has_token: bool,
     pub(super) echoes: Vec<Echo>,
-    pub(super) first_step: Option<FirstStep>,
+    pub(super) first_step: Option<Box<FirstStep>>,
 }
 
 /// The step before the action of a meta command, and the use of its outcome.

@@ -3,6 +3,7 @@
 mod counting;
 mod holds;
 mod listening;
+mod strangers;
 
 use std::future::Future;
 use std::ops::ControlFlow;
@@ -19,13 +20,14 @@ use smallvec::SmallVec;
 use tokio::sync::watch;
 
 use self::counting::{asked, ended};
+use self::strangers::{PROTECTED, is_http};
 use super::caching::Seen;
 use super::client::{Client, Fate, Queue};
 use super::commands::{self, Command, Context, Handled, Reply, TABLE};
 use super::encoder::Encoder;
 use super::interrupts::{arrived, overrun, sighted};
 use super::operator::{Operator, unproven};
-use super::parser::{Args, Batch, Bounds, Parser};
+use super::parser::{Batch, Bounds, Parser};
 use super::reply::{count_read, encode_many, encode_one, large_value, write_error};
 use super::sequence::{self, is_ready};
 use super::state::ServerState;
@@ -42,18 +44,6 @@ use crate::node::Node;
 use crate::stats::{Ended, Tally};
 
 type Pipeline = crate::connection::pipeline::Pipeline<Waiting>;
-
-/// Redis's text, with the names of Caskade's settings.
-const PROTECTED: &str = "-DENIED Caskade is running in protected mode because protected mode is enabled and \
-    no password is set for the default user. In this mode connections are only accepted from the loopback \
-    interface. If you want to connect from external computers to Caskade you may adopt one of the following \
-    solutions: 1) Set an authentication password for the default user: give the node requirepass, or send \
-    'ACL SETUSER default resetpass >password' from the loopback interface (with an ACL file, 'ACL SAVE' \
-    makes it permanent). 2) Demand client certificates: give the node tls_cert, tls_key, tls_ca and \
-    tls_auth_clients=yes. 3) Just disable protected mode by giving the node protected_mode=false, and then \
-    restarting it, however MAKE SURE Caskade is not publicly accessible from internet if you do so. NOTE: \
-    You only need to do one of the above things in order for the server to start accepting connections from \
-    the outside.\r\n";
 
 /// The Redis state of a connection.
 pub(super) struct Resp {
@@ -691,15 +681,6 @@ fn add_written(pipeline: &mut Pipeline, bytes: &[u8], commands: u64) {
         }
         Some(_) => pipeline.push(0, commands, Waiting::encoded(bytes.to_vec())),
     }
-}
-
-/// Returns whether this is a line of an HTTP request: its first line, or, as in Redis, `POST` or `Host:` in
-/// any form. A complete command such as `SET a HTTP/1.1` is not.
-fn is_http(command: Option<&Command>, args: Args<'_>) -> bool {
-    let name = args.get(0);
-    let is = |word: &[u8]| name.eq_ignore_ascii_case(word);
-    command.is_none_or(|command| !command.arity_fits(args))
-        && (is(b"post") || is(b"host:") || args.len() == 3 && args.get(2).starts_with(b"HTTP/"))
 }
 
 /// Creates the context for a handler.

@@ -56,6 +56,8 @@ pub(super) enum Load {
     Echo(usize),
     /// A transaction of so many writes.
     Transaction(usize),
+    /// The same with values of 1 KB.
+    LongTransaction(usize),
     /// So many reads of a value of 20 KB.
     Reads(usize),
     /// So many rounds of short commands, with reads between them that fill the output.
@@ -87,8 +89,9 @@ impl Load {
         let pings = |count| vec![words("PING"); count];
         match self {
             Self::Echo(bytes) => (lines(&format!("ECHO {}", "e".repeat(bytes))), bulk(&"e".repeat(bytes))),
-            Self::Transaction(count) => {
-                let writes = (0..count).map(|number| words(&format!("SET {{{tag}}}{} 1", number % 8)));
+            Self::Transaction(count) | Self::LongTransaction(count) => {
+                let value = "1".repeat(if let Self::Transaction(_) = self { 1 } else { 1000 });
+                let writes = (0..count).map(|number| words(&format!("SET {{{tag}}}{} {value}", number % 8)));
                 let replies = format!("+OK\r\n{}*{count}\r\n", "+QUEUED\r\n".repeat(count));
                 (
                     [lines("MULTI"), writes.collect(), lines("EXEC")].concat(),
@@ -140,11 +143,12 @@ impl Pace {
 
 impl Crowd {
     fn draw(rng: &mut StdRng) -> Self {
-        let (count, load) = match rng.random_range(0..8) {
+        let (count, load) = match rng.random_range(0..9) {
             0 | 1 => (rng.random_range(1..5), Load::Echo(rng.random_range(100_000..1_200_000))),
             2 => (rng.random_range(20..120), Load::Echo(rng.random_range(10_000..90_000))),
             3 => (rng.random_range(1..7), Load::Transaction(rng.random_range(500..2000))),
             4 => (rng.random_range(20..60), Load::Transaction(rng.random_range(50..200))),
+            7 => (rng.random_range(1..30), Load::LongTransaction(rng.random_range(10..500))),
             5 => (rng.random_range(1..12), Load::Reads(rng.random_range(5..100))),
             6 => (rng.random_range(1..12), Load::Pings(rng.random_range(1..6))),
             _ => (rng.random_range(1..12), Load::Blocked(rng.random_range(1_000..60_000))),

@@ -90,6 +90,20 @@ async fn writes_of_one_key_wait_for_as_long_as_its_primary_answers() {
     }
 }
 
+fn write_of(key: &str, bytes: u64) -> Operation {
+    let action = Action::SetRange { offset: 0, value: vec![0; bytes as usize].into() };
+    Operation { key: key.to_owned().into(), action }
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_transactions_leave_the_bytes_in_flight_to_others() {
+    let (plane, _asked, driver) = entry_node_with_driver();
+    let step = |key| Part::Step(Step::One(write_of(key, 512 << 10)));
+    let mut crowd = [(); 8].map(|()| Box::pin(driver.execute(Work::of(["one", "other"].map(step).into()))));
+    assert!(crowd.iter_mut().all(|client| client.now_or_never().is_none()), "one was refused");
+    assert!(matches!(plane.submit(write_of("bystander", 100_000)), Ticket::Waiting { .. }));
+}
+
 #[tokio::test]
 async fn waiting_transaction_holds_no_memory_for_its_execution() {
     let (_plane, _asked, driver) = entry_node_with_driver();

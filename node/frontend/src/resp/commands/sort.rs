@@ -113,7 +113,11 @@ impl Sorting {
     /// Returns the keys of the whole command. If those of all candidates are too many, it first reads the
     /// weights, which costs a further round.
     fn needed(&self, workspace: &mut Workspace, candidates: &[Bytes]) -> Result<Named, Refusal> {
-        if let Ok(named) = self.named(candidates, candidates) {
+        let first = candidates.get(..1).unwrap_or_default();
+        let keys_of_each = self.request.weights(first).len() + self.request.gets(first).len();
+        if keys_of_each * candidates.len() <= KEYS_MAX
+            && let Ok(named) = self.named(candidates, candidates)
+        {
             return Ok(named);
         }
         self.named(candidates, &[]).inspect_err(|it| workspace.abort(it.clone().into()))?;

@@ -12,7 +12,7 @@ use caskade_base::host::Heavy;
 use caskade_base::pool::{Grant, Share};
 use caskade_commands::spec::flags;
 use caskade_engine::slots::slot_of;
-use caskade_kv::{Failure, STEPS_MAX};
+use caskade_kv::STEPS_MAX;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
@@ -24,6 +24,7 @@ use super::context::{Context, GoOn, Handled, Later, Reply, Within};
 use super::errors::cross_slot;
 use super::{all_keys, audit, auth, monitor};
 use crate::access::Session;
+use crate::connection::connection_memory::beyond_memory;
 use crate::connection::pipeline::LONG_REPLY_BYTES;
 use crate::databases::Selected;
 use crate::resp::client::{Executed, Queue};
@@ -65,7 +66,7 @@ pub(super) fn queue(context: &mut Context<'_>, command: &'static Command, args: 
         let largest = pool.largest(share) - pool.largest(share) / 16;
         if needed > largest {
             *queue = Queue { spoiled: true, ..Queue::default() };
-            return Err(Failure::beyond_memory(needed, largest).into());
+            return Err(format!("ERR {}", beyond_memory(share, needed, largest)).into());
         }
     }
     queue.commands.push((command, owned));

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{Args, Command, Counted, Fate, Pipeline, Resp, TABLE};
+use super::{Command, Counted, Fate, Pipeline, Resp, TABLE};
 use crate::resp::now_ms;
+use crate::resp::parser::Args;
 use crate::stats::{Ended, Tally, slowlog};
 
 impl Resp {

@@ -28,7 +28,7 @@ pub(super) async fn many_clients_stop_within_small_requests(
     rng: &mut StdRng,
     traces: &Traces,
 ) -> Result<(), String> {
-    let loads = [Load::Echo(60_000), Load::Transaction(500)];
+    let loads = [Load::Echo(60_000), Load::Transaction(500), Load::Transaction(150)];
     let crowds = loads.map(|load| Crowd { count: 80, load, sends: Pace::Stops(90), reads: Pace::Prompt });
     play(rng, traces, &crowds).await
 }
@@ -38,7 +38,7 @@ pub(super) async fn long_transactions_arrive_at_once(
     traces: &Traces,
 ) -> Result<(), String> {
     let writers =
-        Crowd { count: 12, load: Load::Transaction(2000), sends: Pace::Prompt, reads: Pace::Prompt };
+        Crowd { count: 24, load: Load::LongTransaction(500), sends: Pace::Prompt, reads: Pace::Prompt };
     play(rng, traces, &[writers]).await
 }
 
