@@ -197,7 +197,8 @@ impl Draw {
             "mg {} t N5000",
             "mg {} N5000 t T9000",
             "mg {} T9000 t N5000 s",
-            "ma {} N0 C1 v",
+            // Its key is never empty, which would be a known difference.
+            "ma {}-counted N0 C1 v",
             "ms {} 1 I C1\r\nx",
             "ms {} 1 I C1 MR F3 T0\r\n5",
             "ms {} 1 I C1 MA\r\nx",

@@ -73,7 +73,7 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "waiting-for-data" Warning waiting: "run `caskctl plan rebalance --commit` to give it data";
     "plan-paused" Warning plan_paused:
         "continue it with `caskctl plan resume`, or end it with `caskctl plan abort`";
-    "clients-paused" Warning clients_paused: "wait for its end, or run `caskctl call CLIENT UNPAUSE`";
+    "clients-paused" Warning clients_paused: "wait for its end, or run `caskctl call client unpause`";
     "versions-differ" Warning versions_differ:
         "finish the upgrade: restart the other nodes with the newest version";
     "clock-wrong" Warning clock_wrong: SET_CLOCK;

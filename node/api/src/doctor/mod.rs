@@ -75,7 +75,8 @@ pub struct Finding {
 ///
 /// People's monitoring reads the exit code of `caskctl doctor`, so an upgrade must not change it on a cluster
 /// that works. A new check therefore belongs here, unless it finds a present harm.
-const ADVICE: [&str; 6] = [
+const ADVICE: [&str; 7] = [
+    "clients-paused",
     "memory-near-limit",
     "rebuild-would-not-fit",
     "settings-differ",

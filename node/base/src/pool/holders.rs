@@ -59,6 +59,7 @@ impl Pool {
     #[inline]
     pub fn is_contended(&self, more: u64) -> bool {
         self.granted_to(Share::Clients) + more > self.part_of_clients() / 2
+            || self.queues[Share::Clients as usize].has_any()
     }
 
     /// Returns whether so many connections hold memory that small requests may soon have no room.

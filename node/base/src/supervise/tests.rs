@@ -14,7 +14,6 @@ const STARTS: [(&str, usize); 16] = [
     ("engine/src/log/mod.rs", 1),
     ("engine/src/merge/background.rs", 1),
     ("node/frontend/src/http/mod.rs", 1),
-    ("node/frontend/src/memcached/state.rs", 1),
     ("node/frontend/src/starting/mod.rs", 1),
     // The work of one request: if it ends without a reply, that client gets an error.
     ("node/data/src/route/driver/inputs.rs", 1),

@@ -35,6 +35,8 @@ async fn serve(limits: ClientLimits) -> (TcpStream, SocketAddr, watch::Sender<bo
     let (listener, addr) = testing::listen().await;
     let (stop, stopping) = watch::channel(false);
     let node = TestNode::of_values_to(limits.value_bytes_max);
+    let broker = node.clone();
+    tokio::spawn(async move { crate::databases::delayed::flush_when_due(broker.as_ref()).await });
     tokio::spawn(super::serve(node, testing::context(limits), listener, stopping));
     (TcpStream::connect(addr).await.unwrap(), addr, stop)
 }
