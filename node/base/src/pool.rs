@@ -400,8 +400,11 @@ impl Grant {
 
     /// Returns whether commands of this weight, or their work, are as common as a pipeline of small values.
     fn is_ordinary(&self, bytes: u64) -> bool {
-        let may_be = self.share != Share::Clients && self.is_small(1);
-        self.is_small(bytes) || may_be && bytes <= self.pool.part_of_clients() / ORDINARY_PER_PART
+        if self.share == Share::Clients || !self.is_small(1) {
+            return self.is_small(bytes);
+        }
+        // A small request is ordinary with all its copies, however tiny the pool is.
+        bytes <= (self.pool.part_of_clients() / ORDINARY_PER_PART).max((WRITTEN_COPIES + 1) * SMALL_BYTES)
     }
 
     /// Returns whether a grant of this size goes before the large ones that wait.
@@ -481,7 +484,8 @@ impl Grant {
     fn release(&mut self, bytes: u64) {
         let former = self.bytes;
         self.subtract(former - bytes);
-        if self.has_turn && bytes <= former / 2 {
+        // An unfinished request keeps the turn. Otherwise each one that waits would grow a little with it.
+        if self.has_turn && bytes <= if self.share == Share::Clients { 0 } else { former / 2 } {
             self.end_turn();
         }
         if !self.is_small(former - bytes) && self.share as usize <= Share::Work as usize {

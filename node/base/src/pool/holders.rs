@@ -174,6 +174,7 @@ impl Holder {
         if bytes <= self.grant.bytes / 2 && requests.bytes > 0 && !requests.has_turn {
             requests.has_turn = std::mem::take(&mut self.grant.has_turn);
         }
+        self.end_turn();
         self.set(bytes.min(self.grant.bytes));
     }
 

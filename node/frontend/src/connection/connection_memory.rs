@@ -178,9 +178,14 @@ impl ConnectionMemory {
         let fits = bytes <= self.running.bytes() || self.running.try_set(bytes);
         if fits {
             self.weigh(self.weight + more);
-            self.held.hand_over(rest.saturating_sub(FREE_BYTES), &mut self.running);
         }
         fits
+    }
+
+    /// Notes that the requests which it has held may run, so that it holds only `rest`.
+    #[inline]
+    pub(crate) fn hand_over(&mut self, rest: u64) {
+        self.held.hand_over(rest.saturating_sub(FREE_BYTES), &mut self.running);
     }
 
     /// Notes that no request of the connection is unfinished.

@@ -332,6 +332,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         self.protocol.hang_up(Departure::Dismissed);
         self.release();
         self.memory.hold(self.held_bytes());
+        self.memory.note_complete();
         let held = self.protocol.bytes(&self.pipeline) + OUT_BYTES_MAX;
         loop {
             self.encode_settled();

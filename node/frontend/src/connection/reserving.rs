@@ -165,7 +165,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         let fits = self.memory.try_run(*unreserved, rest);
         *unreserved = if fits { 0 } else { *unreserved };
         if fits && !self.protocol.is_in_transaction() {
-            self.memory.note_complete();
+            self.memory.hand_over(rest);
         }
         fits
     }

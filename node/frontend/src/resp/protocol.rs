@@ -492,7 +492,7 @@ impl ClientProtocol for Resp {
     }
 
     fn is_in_transaction(&self) -> bool {
-        self.client.queue.is_some()
+        self.client.queue.is_some() && !self.may_execute()
     }
 
     fn is_blocked(&self, halt: Halt) -> bool {

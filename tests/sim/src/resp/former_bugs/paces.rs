@@ -38,7 +38,7 @@ pub(super) async fn long_transactions_arrive_at_once(
     traces: &Traces,
 ) -> Result<(), String> {
     let writers =
-        Crowd { count: 24, load: Load::LongTransaction(500), sends: Pace::Prompt, reads: Pace::Prompt };
+        Crowd { count: 48, load: Load::LongTransaction(500), sends: Pace::Prompt, reads: Pace::Prompt };
     play(rng, traces, &[writers]).await
 }
 
