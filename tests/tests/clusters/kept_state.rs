@@ -170,13 +170,13 @@ fn full_node_reads_expires_and_deletes_its_largest_value() {
 #[test]
 fn node_that_restarts_without_free_memory_catches_up() {
     // The copies must outlast the node's first report of its memory.
-    let builder = Builder::new(2).arg("--min-replicas-to-write", "0").arg("--migration-bytes-per-s", "8K");
+    let builder = Builder::new(2).arg("--min-replicas-to-write", "0").arg("--migration-bytes-per-s", "64K");
     with_cluster(builder, LIMIT, async |cluster| {
         cluster.wait_converged(SOON).await?;
         let returning = 1 - cluster.wait_coordinator(SOON).await?;
         let mut client = cluster.node(1 - returning)?.client().await?;
         let records =
-            |value: &str| Vec::from_iter((0..100).map(|number| (format!("key{number}"), value.repeat(150))));
+            |value: &str| Vec::from_iter((0..100).map(|number| (format!("key{number}"), value.repeat(1000))));
         client.set_all(&records("old")).await?;
         cluster.node_mut(returning)?.stop().await?;
         client.set_all(&records("new")).await?;

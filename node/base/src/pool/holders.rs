@@ -19,8 +19,8 @@ use super::{Grant, Pool, SMALL_BYTES, Share, Shortage};
 
 /// Time without progress after which a client is slow.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
-/// The same while so many connections hold memory that a small request has no room.
-const SMALL_SLOW_AFTER: Duration = Duration::from_millis(250);
+/// The same while clients hold so much that an ordinary request has no room.
+const URGENT_SLOW_AFTER: Duration = Duration::from_millis(250);
 /// Number of the steps of progress in which a client moves all that it holds.
 const STEPS: u64 = 16;
 
@@ -74,17 +74,20 @@ impl Pool {
 
     /// Closes the slow client with the least progress, if the slow ones can be what a share waits for. Those
     /// that hold little come last, unless their number keeps a small request waiting.
-    pub(super) fn close_slowest(&self, waiting: Share, is_small: bool) {
+    pub(super) fn close_slowest(&self, waiting: Share, is_ordinary: bool) {
         let holders = self.holders.paced.lock();
         let now = Instant::now();
-        let is_urgent = is_small
-            && waiting == Share::Clients
-            && self.holders.first_bytes() + SMALL_BYTES > self.part_of_clients();
-        let patience = if is_urgent { SMALL_SLOW_AFTER } else { SLOW_AFTER };
+        let part = self.part_of_clients();
+        let is_crowded_out =
+            is_ordinary && waiting == Share::Clients && self.holders.first_bytes() + SMALL_BYTES > part;
+        // Small replies pass the part of the clients, so many of them can fill the pool.
+        let is_urgent = is_crowded_out
+            || is_ordinary && self.paced_bytes() > part && !PoolBug::SteadyReadersStay.is_planted();
+        let patience = if is_urgent { URGENT_SLOW_AFTER } else { SLOW_AFTER };
         let slow = || holders.iter().take_while(|((since, _), _)| now >= *since + patience).map(|it| it.1);
         let counted = self.granted_to(Share::Clients) + self.granted_to(Share::Messages);
         let slowest = if slow().map(|it| it.bytes).sum::<u64>().min(counted) >= self.margin_of_clients() {
-            slow().min_by_key(|it| it.bytes <= SMALL_BYTES && !is_urgent)
+            slow().min_by_key(|it| it.bytes <= SMALL_BYTES && !is_crowded_out)
         } else {
             slow().find(|it| it.has_turn && waiting == Share::Clients)
         };

@@ -159,7 +159,7 @@ impl Grant {
                 if self.grow(bytes, urgency) || wants_turn && self.grow_in_turn(bytes) {
                     return Ok(());
                 }
-                pool.close_slowest(self.share, self.is_small(bytes));
+                pool.close_slowest(self.share, self.is_ordinary(bytes));
             }
             // The clients that hold much make progress, or are closed.
             if is_first && since.elapsed() >= STUCK_MAX && pool.paced_bytes() < pool.margin_of_clients() {

@@ -83,6 +83,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     FrontEndBug::UnreadRequestsKeepWeight => paces::pipelines_are_not_read,
     FrontEndBug::RunsForLeftClient => paces::client_leaves_while_its_write_waits_for_memory,
     PoolBug::SmallHoldersStay => paces::many_clients_stop_within_small_requests,
+    PoolBug::SteadyReadersStay => paces::small_replies_are_read_steadily,
     PoolBug::GrowersHaveNoTurn => paces::long_transactions_arrive_at_once,
     DataBug::HotKeysSplitQueues => crowds::pipelines_of_all_nodes_share_their_locks_and_votes,
     DataBug::CrowdScattersOnSlowLinks => crowds::crowd_forms_on_slow_links,

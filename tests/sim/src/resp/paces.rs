@@ -27,8 +27,7 @@ const BYSTANDER_WAIT_MAX: Duration = Duration::from_secs(3);
 const PLAY_TIME: Duration = Duration::from_secs(12);
 /// Time within which a client with a steady pace has its replies, although it may queue behind all others.
 const SERVED_WITHIN: Duration = Duration::from_secs(600);
-/// Number of the clients that cannot fill the room of small requests. Beyond it, a steady one may be the
-/// slowest.
+/// Number of the clients that cannot fill the room of small requests.
 const FEW_CLIENTS: usize = 24;
 /// Bytes of a client's socket.
 const WINDOW_BYTES: usize = 16 << 10;
@@ -60,8 +59,10 @@ pub(super) enum Load {
     LongTransaction(usize),
     /// So many reads of a value of 20 KB.
     Reads(usize),
-    /// So many rounds of short commands, with reads between them that fill the output.
+    /// So many short commands.
     Pings(usize),
+    /// So many rounds of short commands, with reads between them that fill the output.
+    Rounds(usize),
     /// A pop that waits for keys with so many bytes, and commands behind it.
     Blocked(usize),
 }
@@ -99,7 +100,8 @@ impl Load {
                 )
             }
             Self::Reads(count) => (vec![words("GET value"); count], bulk(&value()).repeat(count)),
-            Self::Pings(count) => {
+            Self::Pings(count) => (pings(count), "+PONG\r\n".repeat(count)),
+            Self::Rounds(count) => {
                 let round = [pings(800), vec![words("GET value"); 14]].concat();
                 let replies = "+PONG\r\n".repeat(800) + &bulk(&value()).repeat(14);
                 (vec![round; count].concat(), replies.repeat(count))
@@ -143,22 +145,29 @@ impl Pace {
 
 impl Crowd {
     fn draw(rng: &mut StdRng) -> Self {
-        let (count, load) = match rng.random_range(0..9) {
+        let (count, load) = match rng.random_range(0..10) {
             0 | 1 => (rng.random_range(1..5), Load::Echo(rng.random_range(100_000..1_200_000))),
             2 => (rng.random_range(20..120), Load::Echo(rng.random_range(10_000..90_000))),
             3 => (rng.random_range(1..7), Load::Transaction(rng.random_range(500..2000))),
             4 => (rng.random_range(20..60), Load::Transaction(rng.random_range(50..200))),
             7 => (rng.random_range(1..30), Load::LongTransaction(rng.random_range(10..500))),
+            8 => (rng.random_range(1..40), Load::Pings(rng.random_range(1_000..9_000))),
             5 => (rng.random_range(1..12), Load::Reads(rng.random_range(5..100))),
-            6 => (rng.random_range(1..12), Load::Pings(rng.random_range(1..6))),
+            6 => (rng.random_range(1..12), Load::Rounds(rng.random_range(1..6))),
             _ => (rng.random_range(1..12), Load::Blocked(rng.random_range(1_000..60_000))),
         };
         let sends = Pace::draw(rng);
         Self { count, load, sends, reads: if sends == Pace::Prompt { Pace::draw(rng) } else { Pace::Prompt } }
     }
 
-    /// Plays one of its clients, among so many of all crowds.
-    async fn play(self, mut wire: Wire, tag: u64, clients: usize) -> Result<(), String> {
+    /// Returns whether its clients leave many small replies waiting, which no part of the pool holds back.
+    fn keeps_small_replies(self) -> bool {
+        matches!(self.load, Load::Reads(_) | Load::Rounds(_)) && self.reads != Pace::Prompt
+    }
+
+    /// Plays one of its clients. `is_crowded`: all crowds together may fill the room of ordinary requests, so
+    /// that a steady client is the slowest.
+    async fn play(self, mut wire: Wire, tag: u64, is_crowded: bool) -> Result<(), String> {
         let (commands, expected) = self.load.script(tag);
         let requests = encoded(&commands);
         wire.socket.limit_unread(WINDOW_BYTES);
@@ -188,8 +197,7 @@ impl Crowd {
         }
         // A blocked client makes no progress either.
         let is_prompt = (self.sends, self.reads) == (Pace::Prompt, Pace::Prompt);
-        let may_be_closed =
-            !is_served || matches!(self.load, Load::Blocked(_)) || !is_prompt && clients > FEW_CLIENTS;
+        let may_be_closed = !is_served || matches!(self.load, Load::Blocked(_)) || !is_prompt && is_crowded;
         demand(may_be_closed || replies == expected.as_bytes(), || {
             let end = String::from_utf8_lossy(&replies[replies.len().saturating_sub(200)..]);
             format!(
@@ -243,11 +251,12 @@ pub(super) async fn beside_bystander(site: &Site, node: usize, crowds: &[Crowd])
     let stored = site.connect_steadily(node)?.ask(&format!("SET value {}", value())).await;
     demand(stored == Some(Reply::text("OK")), || format!("the first SET gets {stored:?}"))?;
     let pools = shrink_pools(site);
-    let count = crowds.iter().map(|crowd| crowd.count).sum();
+    let is_crowded = crowds.iter().map(|crowd| crowd.count).sum::<usize>() > FEW_CLIENTS
+        || crowds.iter().any(|crowd| crowd.keeps_small_replies());
     let mut clients = Vec::new();
     for crowd in crowds {
         for _ in 0..crowd.count {
-            clients.push(crowd.play(site.connect_steadily(node)?, site.next_number(), count));
+            clients.push(crowd.play(site.connect_steadily(node)?, site.next_number(), is_crowded));
             // The queue of the listener is short.
             sleep(Duration::from_millis(1)).await;
         }

@@ -15,13 +15,26 @@ async fn play(rng: &mut StdRng, traces: &Traces, crowds: &[Crowd]) -> Result<(),
 }
 
 pub(super) async fn steady_upload_meets_a_bystander(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
-    let upload = Crowd { count: 1, load: Load::Echo(900_000), sends: Pace::Steady, reads: Pace::Prompt };
+    let upload = Crowd { count: 3, load: Load::Echo(900_000), sends: Pace::Steady, reads: Pace::Prompt };
     play(rng, traces, &[upload]).await
 }
 
 pub(super) async fn pipelines_are_not_read(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
-    let readers = Crowd { count: 12, load: Load::Pings(5), sends: Pace::Prompt, reads: Pace::Steady };
-    play(rng, traces, &[readers]).await
+    // The shorter pipelines take the room that the longer ones leave.
+    let loads = [Load::Pings(9_000), Load::Pings(4_000)];
+    let crowds = loads.map(|load| Crowd { count: 40, load, sends: Pace::Steady, reads: Pace::Stops(0) });
+    play(rng, traces, &crowds).await
+}
+
+pub(super) async fn small_replies_are_read_steadily(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    // The answers of another node arrive whether or not the client reads.
+    let entry = (cluster.site.copies_of("value").1[0] + 1) % 3;
+    for count in [10, 14] {
+        let readers = Crowd { count, load: Load::Reads(25), sends: Pace::Prompt, reads: Pace::Steady };
+        beside_bystander(&cluster.site, entry, &[readers]).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn many_clients_stop_within_small_requests(
