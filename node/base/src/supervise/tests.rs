@@ -10,7 +10,7 @@ use crate::host::Host;
 
 /// Files that start tasks and threads, and how many starts each has. Every start is a part, contained, or of
 /// a task whose end nothing depends on.
-const STARTS: [(&str, usize); 16] = [
+const STARTS: [(&str, usize); 15] = [
     ("engine/src/log/mod.rs", 1),
     ("engine/src/merge/background.rs", 1),
     ("node/frontend/src/http/mod.rs", 1),

@@ -129,10 +129,19 @@ impl Server {
         self.contents_by(ROUGH_MS).await
     }
 
+    /// Returns the keys of all databases but one, which may change meanwhile.
+    pub(super) async fn contents_beside(&self, changing: u16) -> Result<Contents> {
+        self.contents_of((0..DATABASES).filter(|database| *database != changing), ROUGH_MS).await
+    }
+
     async fn contents_by(&self, unit_ms: i64) -> Result<Contents> {
+        self.contents_of(0..DATABASES, unit_ms).await
+    }
+
+    async fn contents_of(&self, databases: impl Iterator<Item = u16>, unit_ms: i64) -> Result<Contents> {
         let (mut server, mut contents) = (Self::connect(self.addr.clone()).await?, Contents::new());
         let is_old = server.ask::<Vec<Value>>("COMMAND INFO PEXPIRETIME").await? == [Value::Nil];
-        for database in 0..DATABASES {
+        for database in databases {
             server.run(&format!("SELECT {database}")).await?;
             for key in server.ask::<Vec<Vec<u8>>>("KEYS *").await? {
                 contents.insert((database, key.clone()), server.of_key(&key, unit_ms, is_old).await?);

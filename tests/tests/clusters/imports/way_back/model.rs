@@ -68,9 +68,7 @@ impl Model<'_> {
     }
 
     async fn foreign_keys(&self) -> Result<Contents> {
-        let mut keys = self.redis.server.contents().await?;
-        keys.retain(|(database, _), _| *database != self.numbers.0);
-        Ok(keys)
+        self.redis.server.contents_beside(self.numbers.0).await
     }
 
     async fn check_foreign(&self) -> Result<()> {
