@@ -21,6 +21,8 @@ use super::{Grant, Pool, SMALL_BYTES, Share, Shortage};
 const SLOW_AFTER: Duration = Duration::from_secs(2);
 /// The same while clients hold so much that an ordinary request has no room.
 const URGENT_SLOW_AFTER: Duration = Duration::from_millis(250);
+/// Bytes up to which that applies to a client. One that is prompt may need longer for a step of more.
+const URGENT_BYTES_MAX: u64 = 4 << 20;
 /// Number of the steps of progress in which a client moves all that it holds.
 const STEPS: u64 = 16;
 
@@ -84,7 +86,13 @@ impl Pool {
         let is_urgent = is_crowded_out
             || is_ordinary && self.paced_bytes() > part && !PoolBug::SteadyReadersStay.is_planted();
         let patience = if is_urgent { URGENT_SLOW_AFTER } else { SLOW_AFTER };
-        let slow = || holders.iter().take_while(|((since, _), _)| now >= *since + patience).map(|it| it.1);
+        let slow = || {
+            let late = holders.iter().take_while(|((since, _), _)| now >= *since + patience);
+            let is_slow = |((since, _), it): &(&(Instant, u64), &Paced)| {
+                it.bytes <= URGENT_BYTES_MAX || now >= *since + SLOW_AFTER
+            };
+            late.filter(is_slow).map(|it| it.1)
+        };
         let counted = self.granted_to(Share::Clients) + self.granted_to(Share::Messages);
         let slowest = if slow().map(|it| it.bytes).sum::<u64>().min(counted) >= self.margin_of_clients() {
             slow().min_by_key(|it| it.bytes <= SMALL_BYTES && !is_crowded_out)

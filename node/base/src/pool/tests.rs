@@ -149,6 +149,19 @@ async fn large_work_closes_the_slow_clients_that_it_needs_and_ordinary_work_none
     assert!(matches!(numbers[..], [2] | [3] | [2..=4, 2..=4]), "{numbers:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn ordinary_work_that_waits_for_other_work_closes_no_steady_reader_of_a_large_reply() {
+    let pool = pool();
+    let _other = pool.count(Share::Work, 60 * MIB);
+    let mut work = pool.grant(Share::Work);
+    tokio::select! {
+        biased;
+        _ = hold(&pool, 0, 30 * MIB, 4 << 20) => panic!("the reader was closed"),
+        _ = work.wait_for(1000) => panic!("the pool is full"),
+        () = sleep(Duration::from_secs(5)) => {}
+    }
+}
+
 #[test]
 fn value_that_leaves_without_a_copy_counts_once() {
     let pool = pool();
