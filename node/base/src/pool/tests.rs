@@ -152,7 +152,7 @@ async fn large_work_closes_the_slow_clients_that_it_needs_and_ordinary_work_none
 #[tokio::test(start_paused = true)]
 async fn ordinary_work_that_waits_for_other_work_closes_no_steady_reader_of_a_large_reply() {
     let pool = pool();
-    let _other = pool.count(Share::Work, 60 * MIB);
+    let _other = pool.count(Share::Work, 80 * MIB);
     let mut work = pool.grant(Share::Work);
     tokio::select! {
         biased;
