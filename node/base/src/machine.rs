@@ -35,6 +35,8 @@ pub fn fit_address_space() -> bool {
 
 /// Unsent bytes from which on the socket of a client accepts no more. The kernel would take 4 MiB.
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
+/// The kernel's memory for a socket that accepts no more. Its last buffer exceeds that bound.
+pub const FULL_SOCKET_BYTES: u64 = 2 * UNSENT_BYTES_MAX as u64;
 
 /// Bounds the kernel's memory for a client that does not read. Bytes on their way to the client do not count.
 pub fn bound_unsent(socket: &impl AsFd) {

@@ -41,6 +41,8 @@ const UNCOUNTED_BYTES: u64 = 4 << 10;
 pub const SMALL_BYTES: u64 = 64 << 10;
 /// Number of the ordinary grants that fill the part of the clients. These pass the queues.
 const ORDINARY_PER_PART: u64 = 64;
+/// Number of the small grants that fill the largest ordinary one.
+const SMALL_PER_ORDINARY: u64 = 1024;
 /// Size of a pool until it is given one, and so that of a node without a memory limit.
 const DEFAULT_BYTES: u64 = 4 << 30;
 
@@ -252,6 +254,13 @@ impl Pool {
             && self.granted.load(Relaxed) <= self.part(LARGE_PERCENT)
     }
 
+    /// Returns whether the clients hold so much that connections fetch only what their clients take.
+    #[inline]
+    pub fn are_replies_rationed(&self) -> bool {
+        self.granted_to(Share::Clients) > self.part_of_clients() / 2
+            && !bugs::PoolBug::RepliesPassThePart.is_planted()
+    }
+
     /// Returns whether so little is granted that work may take more than it is known to need.
     pub fn is_calm(&self) -> bool {
         self.granted.load(Relaxed) < self.part(2 * STEP_PERCENT)
@@ -301,6 +310,13 @@ impl Pool {
     #[inline]
     fn bound(&self, steps: u64) -> u64 {
         self.part(LARGE_PERCENT + steps * STEP_PERCENT)
+    }
+
+    /// Returns the upper bound of an ordinary grant. A small request is ordinary with all its copies.
+    fn ordinary_bytes(&self) -> u64 {
+        let small = self.small.load(Relaxed);
+        (self.part_of_clients() / ORDINARY_PER_PART)
+            .clamp((WRITTEN_COPIES + 1) * small, SMALL_PER_ORDINARY * small)
     }
 
     /// Returns the bytes that clients can hold beside the largest grant.
@@ -400,11 +416,7 @@ impl Grant {
 
     /// Returns whether commands of this weight, or their work, are as common as a pipeline of small values.
     fn is_ordinary(&self, bytes: u64) -> bool {
-        if self.share == Share::Clients || !self.is_small(1) {
-            return self.is_small(bytes);
-        }
-        // A small request is ordinary with all its copies, however tiny the pool is.
-        bytes <= (self.pool.part_of_clients() / ORDINARY_PER_PART).max((WRITTEN_COPIES + 1) * SMALL_BYTES)
+        self.is_small(bytes) || self.share != Share::Clients && bytes <= self.pool.ordinary_bytes()
     }
 
     /// Returns whether a grant of this size goes before the large ones that wait.
@@ -473,8 +485,9 @@ impl Grant {
                 let (parts, beside) = if is_ordinary { (2, of_clients) } else { (1, of_clients + others) };
                 let is_next = urgency != Urgency::None || beside <= parts * pool.part(PART_PERCENT);
                 let unencoded = if urgency == Urgency::Last { of_clients / READ_COPIES } else { 0 };
-                all.saturating_sub(unencoded) <= bound
-                    && (is_small || is_next && pool.paced_bytes() <= parts * part)
+                let has_readers =
+                    || if is_ordinary { pool.excess_of_crowd() == 0 } else { pool.paced_bytes() <= part };
+                all.saturating_sub(unencoded) <= bound && (is_small || is_next && has_readers())
             }
             Share::Peers | Share::Messages if !is_small => all <= pool.bound(2),
             Share::Peers | Share::Messages | Share::Replication => all <= pool.size(),

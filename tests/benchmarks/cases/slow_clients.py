@@ -108,9 +108,14 @@ def unread_replies(ports: list[int], kept: list[Connection]) -> list[str]:
     return stopping([["GET", "value"]] * 5, 200)(ports, kept)
 
 
-def unread_small_replies(ports: list[int], kept: list[Connection]) -> list[str]:
-    Connection(ports[0]).ask("SET", "value", b"v" * 20_000)
-    return stopping([["GET", "value"]] * 200, 400)(ports, kept)
+def unread_small_replies(count: int) -> Work:
+    def work(ports: list[int], kept: list[Connection]) -> list[str]:
+        # Other nodes have some of them.
+        for number in range(8):
+            Connection(ports[0]).ask("SET", number, b"v" * 20_000)
+        return stopping([["GET", number % 8] for number in range(200)], count)(ports, kept)
+
+    return work
 
 
 def stopped_uploads(ports: list[int], kept: list[Connection]) -> list[str]:
@@ -169,7 +174,8 @@ LOADS = {
     "stopped_uploads": Load("20 clients stop within 8 MiB", stopped_uploads),
     "repeated_upload": Load("three SET of 30 MiB, with pauses", repeated_upload),
     "unread_replies": Load("200 clients do not read 8 MiB each", unread_replies),
-    "unread_small_replies": Load("400 clients do not read 200 values of 20 KB", unread_small_replies),
+    "unread_small_replies": Load("600 clients do not read 200 values of 20 KB", unread_small_replies(600)),
+    "unread_crowd": Load("2,000 clients do not read them", unread_small_replies(2000), clusters=CLUSTERS),
     "long_transactions": Load("six MULTI of 55,000 SET", all_at_once(lambda: [transaction(55_000, 10)] * 6)),
     "repeated_names": Load(
         "8 MGET name one value of 100 KB 700 times",

@@ -653,7 +653,7 @@ impl World {
         let mut options = Options::new("/store");
         options.sync = self.settings.sync;
         options.max_file_size = MAX_FILE_SIZE;
-        options.max_value_bytes = 1 << 16;
+        options.max_value_bytes = self.settings.max_value_bytes.min(3 << 20) as u32;
         options.append_buffer_bytes = 4 << 20;
         options.merge_small_file = 0;
         options.merge_trigger_bytes = 1 << 14;

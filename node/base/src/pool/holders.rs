@@ -1,8 +1,9 @@
 //! The memory that connections hold while the node waits for their clients.
 //!
 //! A client is *slow* if it has moved less than a sixteenth of that memory within [`SLOW_AFTER`]. Work that
-//! waits for memory closes the slow client that has made the least progress. Invariant: no client is closed
-//! for the time in which it has waited for the node.
+//! waits for memory closes the slow client that has made the least progress. The *crowd* are the clients that
+//! hold too little to have queued for it. Only their number can take the room of ordinary requests, and then
+//! they have less time. Invariant: no client is closed for the time in which it has waited for the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,14 +16,14 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::bugs::PoolBug;
-use super::{Grant, Pool, SMALL_BYTES, Share, Shortage};
+use super::{Grant, LARGE_PERCENT, Pool, SMALL_BYTES, Share, Shortage};
 
 /// Time without progress after which a client is slow.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
-/// The same while clients hold so much that an ordinary request has no room.
-const URGENT_SLOW_AFTER: Duration = Duration::from_millis(250);
-/// Bytes up to which that applies to a client. One that is prompt may need longer for a step of more.
-const URGENT_BYTES_MAX: u64 = 4 << 20;
+/// The same for a client of a crowd that is too large.
+const CROWD_SLOW_AFTER: Duration = Duration::from_millis(250);
+/// Number of the ordinary grants that a client of the crowd holds at most.
+const CROWD_GRANTS: u64 = 4;
 /// Number of the steps of progress in which a client moves all that it holds.
 const STEPS: u64 = 16;
 
@@ -34,6 +35,8 @@ pub(super) struct Holders {
     numbers: AtomicU64,
     /// The sum of their bytes.
     paced_bytes: AtomicU64,
+    /// The same for those of the crowd.
+    crowd_bytes: AtomicU64,
     /// The sum of the first [`SMALL_BYTES`] of all holders.
     first_bytes: AtomicU64,
 }
@@ -41,8 +44,21 @@ pub(super) struct Holders {
 #[derive(Debug)]
 struct Paced {
     bytes: u64,
+    is_of_crowd: bool,
     has_turn: bool,
     close: Arc<Notify>,
+}
+
+impl Paced {
+    fn crowd_bytes(&self) -> u64 {
+        if self.is_of_crowd { self.bytes } else { 0 }
+    }
+
+    fn close(&self) {
+        if !(PoolBug::SmallHoldersStay.is_planted() && self.bytes < 1 << 20) {
+            self.close.notify_one();
+        }
+    }
 }
 
 impl Holders {
@@ -74,36 +90,66 @@ impl Pool {
         self.holders.paced_bytes.load(Relaxed).min(self.granted_to(Share::Clients))
     }
 
-    /// Closes the slow client with the least progress, if the slow ones can be what a share waits for. Those
-    /// that hold little come last, unless their number keeps a small request waiting.
-    pub(super) fn close_slowest(&self, waiting: Share, is_ordinary: bool) {
+    /// Returns the bytes by which the crowd exceeds the part of the clients and the room of small requests.
+    pub(super) fn excess_of_crowd(&self) -> u64 {
+        self.holders
+            .crowd_bytes
+            .load(Relaxed)
+            .min(self.paced_bytes())
+            .saturating_sub(2 * self.part_of_clients())
+    }
+
+    /// Closes the clients of the crowd that have made the least progress, until they have held so many bytes.
+    /// Returns whether there were any.
+    fn thin_out_crowd(&self, mut bytes: u64) -> bool {
+        if bytes == 0 || PoolBug::SteadyReadersStay.is_planted() {
+            return false;
+        }
         let holders = self.holders.paced.lock();
-        let now = Instant::now();
-        let part = self.part_of_clients();
-        let is_crowded_out =
-            is_ordinary && waiting == Share::Clients && self.holders.first_bytes() + SMALL_BYTES > part;
-        // Small replies pass the part of the clients, so many of them can fill the pool.
-        let is_urgent = is_crowded_out
-            || is_ordinary && self.paced_bytes() > part && !PoolBug::SteadyReadersStay.is_planted();
-        let patience = if is_urgent { URGENT_SLOW_AFTER } else { SLOW_AFTER };
-        let slow = || {
-            let late = holders.iter().take_while(|((since, _), _)| now >= *since + patience);
-            let is_slow = |((since, _), it): &(&(Instant, u64), &Paced)| {
-                it.bytes <= URGENT_BYTES_MAX || now >= *since + SLOW_AFTER
-            };
-            late.filter(is_slow).map(|it| it.1)
-        };
+        let slow = || slower_than(&holders, CROWD_SLOW_AFTER).filter(|it| it.is_of_crowd);
+        if !self.hold_much(slow()) {
+            return false;
+        }
+        for paced in slow() {
+            paced.close();
+            bytes = bytes.saturating_sub(paced.bytes);
+            if bytes == 0 {
+                break;
+            }
+        }
+        true
+    }
+
+    /// Returns whether these clients can be what others wait for.
+    fn hold_much<'a>(&self, clients: impl Iterator<Item = &'a Paced>) -> bool {
         let counted = self.granted_to(Share::Clients) + self.granted_to(Share::Messages);
-        let slowest = if slow().map(|it| it.bytes).sum::<u64>().min(counted) >= self.margin_of_clients() {
-            slow().min_by_key(|it| it.bytes <= SMALL_BYTES && !is_crowded_out)
+        clients.map(|it| it.bytes).sum::<u64>().min(counted) >= self.margin_of_clients()
+    }
+
+    /// Closes the slow client with the least progress, if the slow ones can be what a share waits for. Those
+    /// that hold little come last, unless their number keeps an ordinary request waiting.
+    pub(super) fn close_slowest(&self, waiting: Share, is_ordinary: bool) {
+        let part = self.part_of_clients();
+        let is_crowded_out = waiting == Share::Clients && self.holders.first_bytes() + SMALL_BYTES > part
+            || self.paced_bytes() > part && self.granted.load(Relaxed) > self.part(LARGE_PERCENT);
+        if is_ordinary && self.thin_out_crowd(self.excess_of_crowd().max(is_crowded_out.into())) {
+            return;
+        }
+        let holders = self.holders.paced.lock();
+        let slow = || slower_than(&holders, SLOW_AFTER);
+        let slowest = if self.hold_much(slow()) {
+            slow().min_by_key(|it| it.bytes <= SMALL_BYTES)
         } else {
             slow().find(|it| it.has_turn && waiting == Share::Clients)
         };
-        let is_spared = |it: &&Paced| PoolBug::SmallHoldersStay.is_planted() && it.bytes < 1 << 20;
-        if let Some(slowest) = slowest.filter(|it| !is_spared(it)) {
-            slowest.close.notify_one();
-        }
+        slowest.into_iter().for_each(Paced::close);
     }
+}
+
+/// Returns the clients that have made no progress for this time, the slowest first.
+fn slower_than(all: &BTreeMap<(Instant, u64), Paced>, time: Duration) -> impl Iterator<Item = &Paced> {
+    let now = Instant::now();
+    all.iter().take_while(move |((since, _), _)| now >= *since + time).map(|it| it.1)
 }
 
 /// The memory of one connection that lasts as long as its client likes, and the progress of that client.
@@ -126,8 +172,10 @@ struct Wait<'a> {
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
         let holders = &self.holder.grant.pool.holders;
-        let bytes = holders.paced.lock().remove(&self.place).map_or(0, |it| it.bytes);
-        holders.paced_bytes.fetch_sub(bytes, Relaxed);
+        if let Some(paced) = holders.paced.lock().remove(&self.place) {
+            holders.paced_bytes.fetch_sub(paced.bytes, Relaxed);
+            holders.crowd_bytes.fetch_sub(paced.crowd_bytes(), Relaxed);
+        }
         self.holder.waited = self.place.0.elapsed();
     }
 }
@@ -211,13 +259,16 @@ impl Holder {
             self.moved_bytes = 0;
             self.waited = Duration::ZERO;
         }
-        let holders = &self.grant.pool.holders;
-        let now = Instant::now();
+        let (pool, now) = (&self.grant.pool, Instant::now());
+        let holders = &pool.holders;
         let place = (now.checked_sub(self.waited).unwrap_or(now), holders.numbers.fetch_add(1, Relaxed));
         let close = Arc::new(Notify::new());
-        let paced = Paced { bytes, has_turn: self.grant.has_turn, close: Arc::clone(&close) };
-        holders.paced.lock().insert(place, paced);
+        let is_of_crowd = bytes <= CROWD_GRANTS * pool.ordinary_bytes();
+        let paced = Paced { bytes, is_of_crowd, has_turn: self.grant.has_turn, close: Arc::clone(&close) };
         holders.paced_bytes.fetch_add(bytes, Relaxed);
+        holders.crowd_bytes.fetch_add(paced.crowd_bytes(), Relaxed);
+        holders.paced.lock().insert(place, paced);
+        pool.thin_out_crowd(pool.excess_of_crowd());
         let _wait = Wait { holder: self, place };
         close.notified().await;
     }

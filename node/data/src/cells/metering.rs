@@ -103,7 +103,7 @@ pub(crate) fn keep_seen(pool: &Arc<Pool>, answers: &mut [Seen]) {
         }
     }
     if let Some(value) = last.filter(|_| bytes > pool.uncounted()) {
-        *value = pool.count(Share::Work, READ_COPIES * bytes).attach(std::mem::take(value));
+        *value = pool.count(Share::Clients, READ_COPIES * bytes).attach(std::mem::take(value));
     }
 }
 

@@ -28,7 +28,7 @@ pub use driver::{
 pub(crate) use forward::router::Router;
 #[cfg(test)]
 pub(crate) use forward::{outbox::CALL_KEYS_MAX, reads::VALUE_BYTES_MAX, runs::RUN_BYTES_MAX};
-pub use pipeline::{Alone, InFlight, Sequencer, Slice, behind_failure};
+pub use pipeline::{Alone, InFlight, Intake, Sequencer, Slice, behind_failure};
 pub use presence::Presence;
 pub use read::stamps::{Reading, Together};
 pub use way::stops_pipeline;

@@ -44,6 +44,11 @@ pub trait Probe {
         0
     }
 
+    /// Returns its socket, unless it is simulated.
+    fn tcp(&self) -> Option<&TcpStream> {
+        None
+    }
+
     /// Returns the address of a simulated client; `None` if it is on the node's machine.
     fn peer(&self) -> Option<SocketAddr> {
         None
@@ -67,6 +72,10 @@ impl Probe for TcpStream {
 
     fn unread_bytes(&self) -> usize {
         rustix::io::ioctl_fionread(self).unwrap_or(0) as usize
+    }
+
+    fn tcp(&self) -> Option<&TcpStream> {
+        Some(self)
     }
 }
 

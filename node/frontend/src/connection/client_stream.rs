@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 
 use super::arrival;
 use super::batched::Socket;
@@ -34,6 +35,13 @@ impl ClientStream {
         batched.map_or_else(|stream| Self::Alone { stream, awaits_input: false }, Self::Batched)
     }
 
+    fn socket(&self) -> &TcpStream {
+        match self {
+            Self::Batched(socket) => &socket.stream,
+            Self::Alone { stream, .. } => stream.tcp(),
+        }
+    }
+
     pub(crate) fn batched(&self) -> Option<Arc<Socket>> {
         if let Self::Batched(socket) = self { Some(Arc::clone(socket)) } else { None }
     }
@@ -41,10 +49,7 @@ impl ClientStream {
 
 impl Probe for ClientStream {
     fn side(&self) -> Side {
-        match self {
-            Self::Batched(socket) => socket.stream.side(),
-            Self::Alone { stream, .. } => stream.tcp().side(),
-        }
+        self.socket().side()
     }
 
     fn has_unread(&self) -> bool {
@@ -60,10 +65,11 @@ impl Probe for ClientStream {
     }
 
     fn unread_bytes(&self) -> usize {
-        match self {
-            Self::Batched(socket) => socket.stream.unread_bytes(),
-            Self::Alone { stream, .. } => stream.tcp().unread_bytes(),
-        }
+        self.socket().unread_bytes()
+    }
+
+    fn tcp(&self) -> Option<&TcpStream> {
+        Some(self.socket())
     }
 }
 

@@ -33,10 +33,12 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use caskade_base::mutation::{Mutation, planted};
-use caskade_data::Presence;
+use caskade_base::pool::{READ_COPIES, Share};
+use caskade_data::{Intake, Presence};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use self::batched::Socket;
@@ -70,6 +72,7 @@ pub(super) struct Connection<P: ClientProtocol, S> {
     batched: Option<Arc<Socket>>,
     protocol: P,
     depth: Depth,
+    intake: Arc<Intake>,
     threads: Arc<ClientThreads>,
     /// Changes when users are changed, deleted or reloaded.
     users: watch::Receiver<u64>,
@@ -83,6 +86,7 @@ pub(super) struct Connection<P: ClientProtocol, S> {
     probe: fn(&S) -> Side,
     has_unread: fn(&S) -> bool,
     unread_bytes: fn(&S) -> usize,
+    tcp: fn(&S) -> Option<&TcpStream>,
     /// Set behind a failed write: the bytes of unread input that may still have arrived with it.
     refusable_bytes: Option<usize>,
     /// Set once the client has closed its side. Requests before that end may still be unread.
@@ -94,10 +98,11 @@ pub(super) struct Connection<P: ClientProtocol, S> {
 
 impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, S> {
     pub(super) fn new(state: Arc<P::State>, stream: S, accepted: Accepted) -> Self {
-        let context = P::context(&state);
+        let (context, protocol) = (P::context(&state), P::new(Arc::clone(&state), accepted));
         Self {
             stream: ReadAhead::new(stream, &context.limits, &context.stats),
             depth: Depth::new(&context.limits),
+            intake: Arc::clone(protocol.slice().intake()),
             threads: Arc::clone(&context.threads),
             users: context.security.access.changes(),
             input: BytesMut::new(),
@@ -109,11 +114,12 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             probe: |_| Side::Open,
             has_unread: |_| false,
             unread_bytes: |_| 0,
+            tcp: |_| None,
             refusable_bytes: None,
             departure: None,
             is_all_read: false,
             is_broken: false,
-            protocol: P::new(state, accepted),
+            protocol,
         }
     }
 
@@ -156,7 +162,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     where
         S: Probe,
     {
-        Self { probe: S::side, has_unread: S::has_unread, unread_bytes: S::unread_bytes, ..self }
+        Self { probe: S::side, has_unread: S::has_unread, unread_bytes: S::unread_bytes, tcp: S::tcp, ..self }
     }
 
     /// Serves the client until it disconnects or the node stops.
@@ -357,9 +363,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     async fn run_alone(&mut self) {
         self.depth.note(0, false);
         if self.protocol.is_blocked(Halt::Alone) {
-            self.rest();
+            self.rest(0);
         }
-        let presence = self.protocol.presence().clone();
+        let presence = self.protocol.slice().presence().clone();
         let probe = self.probe;
         let stream = &mut self.stream.stream;
         let run = self.protocol.run_alone(&mut self.pipeline);
@@ -375,6 +381,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             // As in Redis: a client that has given up during a pause may have sent its command again.
             self.pipeline.closing |= before == Halt::Paused && self.departure.is_some();
         }
+        self.pipeline.full_bytes = self.window().unwrap_or(OUT_BYTES_MAX);
         self.encode_settled();
         if self.protocol.holds_messages() {
             self.protocol.check_listener(&mut self.pipeline).await;
@@ -420,8 +427,24 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         *bytes > 0 && !FrontEndBug::RunsUnreadBehindFailure.is_planted()
     }
 
+    #[inline]
+    fn window(&self) -> Option<usize> {
+        self.intake.window(self.stream.pool())
+    }
+
+    /// Returns whether answers that were ready at once have filled the window, behind a pending reply.
+    /// `before`: the bytes of all clients before these requests.
+    #[inline]
+    fn has_filled_window(&self, before: u64) -> bool {
+        let grown = || self.stream.pool().granted_to(Share::Clients).saturating_sub(before);
+        !self.pipeline.is_empty()
+            && grown() > 0
+            && self.window().is_some_and(|it| grown() >= READ_COPIES * it as u64)
+    }
+
     fn start_requests(&mut self) -> Halt {
-        let depth = self.depth.allowed(self.protocol.orders_by_key(), || self.protocol.bytes(&self.pipeline));
+        let depth = self.depth.allowed(self.protocol.orders_by_key(), self.window());
+        let before = self.stream.pool().granted_to(Share::Clients);
         while !self.pipeline.closing {
             // Before parsing: the error for unreadable input comes after all that is in the output.
             if self.pipeline.is_output_full() {
@@ -446,8 +469,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                 self.pipeline.closing = true;
                 break;
             }
-            let much_waits = self.protocol.waiting_bytes(&self.pipeline) >= OUT_BYTES_MAX;
-            if self.pipeline.len() >= depth || much_waits {
+            let much_waits = self.protocol.waiting_bytes(&self.pipeline) >= self.pipeline.full_bytes;
+            if self.pipeline.len() >= depth || much_waits || self.has_filled_window(before) {
                 return Halt::MustWait;
             }
             if let ControlFlow::Break(halt) = self.protocol.start(&mut self.pipeline) {
@@ -467,6 +490,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             self.note_side(self.side());
         }
         self.pipeline.read_clock();
+        let (replies, bytes) = (self.pipeline.len(), self.pipeline.output_len());
         while let Some(pending) = self.pipeline.pop_settled() {
             if pending.since != since {
                 self.pipeline.record(count, since);
@@ -476,6 +500,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             self.protocol.encode(pending, &mut self.pipeline);
         }
         self.pipeline.record(count, since);
+        self.depth
+            .note_replies(replies - self.pipeline.len(), self.pipeline.output_len().saturating_sub(bytes));
     }
 }
 

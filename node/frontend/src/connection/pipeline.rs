@@ -67,6 +67,8 @@ pub(crate) struct Pipeline<R> {
     pub(crate) claims: Claims,
     pending: VecDeque<Pending<R>>,
     pub(crate) output: Vec<u8>,
+    /// Length from which on the output is full, at present.
+    pub(crate) full_bytes: usize,
     /// A large value that follows the output, and the bytes after it. The output counts as full until both
     /// are written.
     large: Option<(Bytes, &'static [u8])>,
@@ -89,6 +91,7 @@ impl<R: PendingReply> Pipeline<R> {
             claims: Claims::default(),
             pending: VecDeque::new(),
             output: Vec::new(),
+            full_bytes: OUT_BYTES_MAX,
             large: None,
             answered: 0,
             tally: Tally::default(),
@@ -145,7 +148,7 @@ impl<R: PendingReply> Pipeline<R> {
 
     /// Returns whether the output must be written before further requests are started.
     pub(crate) fn is_output_full(&self) -> bool {
-        self.output.len() >= OUT_BYTES_MAX || self.large.is_some()
+        self.output.len() >= self.full_bytes || self.large.is_some()
     }
 
     /// Ends the output with a value that is written from where it is, and with the bytes after it.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use caskade_base::databases::DirectoryUser;
-use caskade_data::Presence;
+use caskade_data::Slice;
 
 use super::pipeline::{Pending, PendingReply, Pipeline};
 use crate::clients::departure::Departure;
@@ -218,8 +218,8 @@ pub(crate) trait ClientProtocol: Send + Sized + 'static {
         false
     }
 
-    /// Returns the mark by which requests that wait learn that the client has left.
-    fn presence(&self) -> &Presence;
+    /// Returns the slice, by which requests that wait learn that the client is slow or has left.
+    fn slice(&self) -> &Slice;
 
     /// Returns the bytes of complete replies that wait behind another one.
     fn waiting_bytes(&self, pipeline: &Pipeline<Self::Reply>) -> usize;

@@ -178,19 +178,23 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             && !FrontEndBug::RunsForLeftClient.is_planted()
     }
 
-    /// Returns the weight of the requests that wait for their client, and counts their real bytes instead.
-    pub(super) fn rest(&mut self) {
+    /// Returns the weight of the requests that wait for their client, and counts their real bytes instead,
+    /// with those of its `socket`.
+    pub(super) fn rest(&mut self, socket: u64) {
         let is_blocked = self.protocol.is_blocked(Halt::GoOn);
         let resting = if is_blocked {
             self.weigh(true)
         } else {
             *self.protocol.unreserved() = self.protocol.parsed_weight();
-            let is_settled = self.pipeline.is_settled();
+            let weight = if self.pipeline.is_settled() { 0 } else { self.protocol.weight(&self.pipeline) };
+            let runs = weight > 0 && !self.intake.is_awaited();
+            self.memory.weigh(if runs { weight } else { 0 });
             let uncounted = self.stream.pool().uncounted();
-            self.memory.weigh(if is_settled { 0 } else { self.protocol.weight(&self.pipeline) });
-            self.pipeline.replies().filter(|_| is_settled).map(|reply| reply.settled_bytes(uncounted)).sum()
+            let replies = self.pipeline.replies().map(|reply| reply.settled_bytes(uncounted));
+            // A command that has not begun has one of its copies.
+            if runs { 0 } else { replies.sum::<u64>() + weight / WRITTEN_COPIES }
         };
-        self.memory.hold(self.held_bytes() + resting);
+        self.memory.hold(self.held_bytes() + resting + socket);
     }
 
     /// Returns the memory of the buffers, and of the requests that may not run yet.

@@ -6,7 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use caskade_base::machine::FULL_SOCKET_BYTES;
 use futures::FutureExt as _;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
 
@@ -31,6 +33,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
         if self.is_broken {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
+        let _writing = (!self.pipeline.is_empty()).then(|| self.intake.begin_writing());
         let batched = self.batched.as_ref().filter(|_| len <= BATCHED_BYTES_MAX);
         if len > BATCHED_BYTES_MAX {
             self.memory.hold(self.held_bytes());
@@ -49,6 +52,7 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
             self.stream.is_allowed = self.protocol.is_admitted();
             self.send_rest().await?;
         }
+        self.intake.note_taken(len);
         self.pipeline.clear_output();
         Ok(())
     }
@@ -84,16 +88,22 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
     async fn wait_for_reader(&mut self, sent: usize) -> io::Result<usize> {
         let since = Instant::now();
         let [mut pause, longest_pause] = COUNT_PAUSES;
+        let socket = if (self.tcp)(&self.stream.stream).is_some() { FULL_SOCKET_BYTES } else { 0 };
         loop {
             if !FrontEndBug::UnreadRequestsKeepWeight.is_planted() {
-                self.rest();
+                self.rest(socket);
             }
             let ahead = self.stream.bytes();
             let bytes = ahead
                 + self.input.capacity()
                 + self.protocol.bytes(&self.pipeline)
                 + self.pipeline.output_bytes();
+            let bytes = self.memory.held_bytes().max(bytes as u64 + socket);
             let (parts, settled) = self.pipeline.output_parts();
+            let settled = async {
+                self.intake.release();
+                settled.await;
+            };
             // CLIENT KILL also ends a client that does not read its replies, and no flush waits for it.
             let left = self.protocol.user().leave_at_hold(settled).then(|()| std::future::pending());
             tokio::select! {
@@ -103,7 +113,9 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                     return taken;
                 }
                 () = self.protocol.killed() => return Err(io::ErrorKind::ConnectionAborted.into()),
-                () = self.memory.until_unread(bytes as u64, since) => {
+                () = self.memory.until_unread(bytes, since) => {
+                    // A closed socket would keep its unsent bytes in the kernel.
+                    drop((self.tcp)(&self.stream.stream).map(|it| SockRef::from(it).set_linger(Some(Duration::ZERO))));
                     let text = "the client does not read its replies";
                     return Err(io::Error::new(io::ErrorKind::TimedOut, text));
                 }
@@ -111,6 +123,10 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                 () = sleep(pause) => {}
             }
             self.memory.note_moved(self.stream.bytes().saturating_sub(ahead));
+            self.intake.note_stall();
+            if self.window().is_some() {
+                self.pipeline.output.shrink_to_fit();
+            }
             pause = longest_pause.min(2 * pause);
         }
     }

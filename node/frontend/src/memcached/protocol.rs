@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 use caskade_base::databases::DirectoryUser;
 use caskade_base::pool::weight_of;
-use caskade_data::behind_failure;
+use caskade_data::{Slice, behind_failure};
 use caskade_kv::{Action, Failure, Operation, Recache};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -372,8 +372,8 @@ impl ClientProtocol for Memcached {
         (next + self.fetch.as_ref().map_or(0, |fetch| fetch.keys.bytes())) as u64
     }
 
-    fn presence(&self) -> &caskade_data::Presence {
-        self.sequence.order.slice.presence()
+    fn slice(&self) -> &Slice {
+        &self.sequence.order.slice
     }
 
     fn waiting_bytes(&self, pipeline: &Pipeline) -> usize {

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use caskade_base::channels::Subscriber;
 use caskade_base::databases::DirectoryUser;
 use caskade_base::exchange::Ticket;
-use caskade_data::{Delivery, InFlight, Presence};
+use caskade_data::{Delivery, InFlight, Slice};
 use caskade_engine::replicated::PREFETCH_GROUP;
 use smallvec::SmallVec;
 use tokio::sync::watch;
@@ -500,8 +500,8 @@ impl ClientProtocol for Resp {
             || halt == Halt::Alone && self.latest.is_some_and(|next| matches!(next.name, "wait" | "waitaof"))
     }
 
-    fn presence(&self) -> &Presence {
-        self.client.order.slice.presence()
+    fn slice(&self) -> &Slice {
+        &self.client.order.slice
     }
 
     fn waiting_bytes(&self, pipeline: &Pipeline) -> usize {
@@ -563,7 +563,8 @@ impl Resp {
     /// was.
     fn answer_gets(&mut self, get: &'static Command, pipeline: &mut Pipeline) -> bool {
         let mut context = context(&self.server, &mut self.client, &mut pipeline.output, &mut pipeline.tally);
-        let (count, began) = (commands::answer_gets(get, &mut context, &self.batch), pipeline.clock);
+        let count = commands::answer_gets(get, &mut context, &self.batch, pipeline.full_bytes);
+        let began = pipeline.clock;
         if count == 0 {
             return false;
         }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caskade_base::pool::Pool;
+use caskade_base::pool::{Pool, SMALL_BYTES};
 use futures::future::{try_join, try_join_all};
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -27,8 +27,9 @@ const BYSTANDER_WAIT_MAX: Duration = Duration::from_secs(3);
 const PLAY_TIME: Duration = Duration::from_secs(12);
 /// Time within which a client with a steady pace has its replies, although it may queue behind all others.
 const SERVED_WITHIN: Duration = Duration::from_secs(600);
-/// Number of the clients that cannot fill the room of small requests.
-const FEW_CLIENTS: usize = 24;
+/// Number of the clients that leave the bystander some of the room of small requests. Of more clients, one
+/// must be closed if the memory is bounded and the bystander may not wait.
+const FEW_CLIENTS: usize = (POOL_BYTES / 4 / SMALL_BYTES - 1) as usize;
 /// Bytes of a client's socket.
 const WINDOW_BYTES: usize = 16 << 10;
 /// Pause between two steps of a client that takes its time.
@@ -59,6 +60,10 @@ pub(super) enum Load {
     LongTransaction(usize),
     /// So many reads of a value of 20 KB.
     Reads(usize),
+    /// The same in the order by key.
+    ReadsByKey(usize),
+    /// The same behind a write.
+    ReadsBehindWrite(usize),
     /// So many short commands.
     Pings(usize),
     /// So many rounds of short commands, with reads between them that fill the output.
@@ -100,6 +105,12 @@ impl Load {
                 )
             }
             Self::Reads(count) => (vec![words("GET value"); count], bulk(&value()).repeat(count)),
+            Self::ReadsByKey(count) | Self::ReadsBehindWrite(count) => {
+                let write = format!("SET {tag} 1");
+                let first = if let Self::ReadsByKey(_) = self { "CASK.ORDER KEY" } else { &write };
+                let (reads, replies) = Self::Reads(count).script(tag);
+                ([lines(first), reads].concat(), "+OK\r\n".to_owned() + &replies)
+            }
             Self::Pings(count) => (pings(count), "+PONG\r\n".repeat(count)),
             Self::Rounds(count) => {
                 let round = [pings(800), vec![words("GET value"); 14]].concat();
@@ -145,7 +156,7 @@ impl Pace {
 
 impl Crowd {
     fn draw(rng: &mut StdRng) -> Self {
-        let (count, load) = match rng.random_range(0..10) {
+        let (count, load) = match rng.random_range(0..12) {
             0 | 1 => (rng.random_range(1..5), Load::Echo(rng.random_range(100_000..1_200_000))),
             2 => (rng.random_range(20..120), Load::Echo(rng.random_range(10_000..90_000))),
             3 => (rng.random_range(1..7), Load::Transaction(rng.random_range(500..2000))),
@@ -153,16 +164,13 @@ impl Crowd {
             7 => (rng.random_range(1..30), Load::LongTransaction(rng.random_range(10..500))),
             8 => (rng.random_range(1..40), Load::Pings(rng.random_range(1_000..9_000))),
             5 => (rng.random_range(1..12), Load::Reads(rng.random_range(5..100))),
+            9 => (rng.random_range(1..12), Load::ReadsByKey(rng.random_range(5..100))),
+            10 => (rng.random_range(1..12), Load::ReadsBehindWrite(rng.random_range(5..100))),
             6 => (rng.random_range(1..12), Load::Rounds(rng.random_range(1..6))),
             _ => (rng.random_range(1..12), Load::Blocked(rng.random_range(1_000..60_000))),
         };
         let sends = Pace::draw(rng);
         Self { count, load, sends, reads: if sends == Pace::Prompt { Pace::draw(rng) } else { Pace::Prompt } }
-    }
-
-    /// Returns whether its clients leave many small replies waiting, which no part of the pool holds back.
-    fn keeps_small_replies(self) -> bool {
-        matches!(self.load, Load::Reads(_) | Load::Rounds(_)) && self.reads != Pace::Prompt
     }
 
     /// Plays one of its clients. `is_crowded`: all crowds together may fill the room of ordinary requests, so
@@ -251,8 +259,7 @@ pub(super) async fn beside_bystander(site: &Site, node: usize, crowds: &[Crowd])
     let stored = site.connect_steadily(node)?.ask(&format!("SET value {}", value())).await;
     demand(stored == Some(Reply::text("OK")), || format!("the first SET gets {stored:?}"))?;
     let pools = shrink_pools(site);
-    let is_crowded = crowds.iter().map(|crowd| crowd.count).sum::<usize>() > FEW_CLIENTS
-        || crowds.iter().any(|crowd| crowd.keeps_small_replies());
+    let is_crowded = crowds.iter().map(|crowd| crowd.count).sum::<usize>() > FEW_CLIENTS;
     let mut clients = Vec::new();
     for crowd in crowds {
         for _ in 0..crowd.count {

@@ -108,6 +108,20 @@ impl Reader {
         Ok(answers)
     }
 
+    /// Drops the answers behind those that have so many bytes. A read can be repeated.
+    pub(super) fn keep_first(&self, answers: &mut Vec<Answer>, bytes_max: usize) {
+        let mut bytes = 0;
+        let is_last = |answer: &Answer| {
+            bytes += answer.as_ref().map_or(0, Outcome::bytes);
+            bytes >= bytes_max
+        };
+        if let Some(last) = answers.iter().position(is_last).filter(|last| last + 1 < answers.len()) {
+            answers.truncate(last + 1);
+            // The last value of a call has had the grant of all.
+            self.shared.pool.keep_all(answers.iter_mut().flatten());
+        }
+    }
+
     /// Executes reads in any order, each after the stamps of its keys. They end before one that fails for
     /// another reason than its value, or when the answers have `bytes_max`.
     ///

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::here::Sequencer;
+use super::intake::Intake;
 use super::item::{Item, Results, Steps, What, as_one, behind_failure, impossible};
 use super::reads::Unchecked;
 use super::unpublished::Unpublished;
@@ -25,10 +26,13 @@ use crate::route::way::{Kind, Way, next_piece, stops_pipeline};
 
 /// Number of the commands that succeed for each one by which a window grows.
 const GROWTH_COMMANDS: usize = 4;
+/// Number of the reads in the first piece of a slice, while replies are rationed.
+pub(super) const FIRST_READS: usize = 8;
 
 /// The state of a connection that outlasts its slices.
 pub(super) struct Flow {
     pub(super) presence: Presence,
+    pub(super) intake: Arc<Intake>,
     /// The *window*, times [`GROWTH_COMMANDS`]: the most commands of a piece that takes locks. Contention
     /// halves it, so that busy keys end up in pieces without locks.
     credit: AtomicUsize,
@@ -36,7 +40,7 @@ pub(super) struct Flow {
 
 impl Default for Flow {
     fn default() -> Self {
-        Self { presence: Presence::default(), credit: AtomicUsize::new(usize::MAX) }
+        Self { presence: Presence::default(), intake: Arc::default(), credit: AtomicUsize::new(usize::MAX) }
     }
 }
 
@@ -78,6 +82,8 @@ pub(super) struct Running {
     pub(super) is_behind: bool,
     /// Upper bound of the values that are read together.
     pub(super) bytes_max: usize,
+    /// Upper bound of their number, while replies are rationed.
+    pub(super) rationed_reads: usize,
 }
 
 impl Running {
@@ -85,6 +91,9 @@ impl Running {
         let mut size = usize::MAX;
         let mut has_waited = false;
         while self.has_more() {
+            if self.reply_window().is_some() && self.unpublished.newest().is_none() {
+                self.flow.intake.until_taken().await;
+            }
             let (mut count, way) = self.plan(size);
             if self.unpublished.newest().is_some() && !self.may_follow(count, size) {
                 self.await_unpublished().await;
@@ -169,6 +178,10 @@ impl Running {
             (count, Way::Locked) if count > self.flow.window() => plan(self.flow.window()),
             piece => piece,
         }
+    }
+
+    fn reply_window(&self) -> Option<usize> {
+        self.flow.intake.window(&self.committer().shared.pool)
     }
 
     fn committer(&self) -> &Arc<Committer> {
@@ -268,8 +281,15 @@ impl Running {
     /// Executes the first `count` commands, which only read, or as many as find their keys unchanged. Sets
     /// the `size` of the next piece if they are fewer.
     async fn read(&mut self, count: usize, size: &mut usize) -> Result<(), Abort> {
+        let count = if self.reply_window().is_some() { count.min(self.rationed_reads) } else { count };
         let reader = &self.sequencer.driver.committer.reader;
-        let answers = reader.read_validated(&self.items.make_contiguous()[..count], self.bytes_max).await?;
+        let mut answers =
+            reader.read_validated(&self.items.make_contiguous()[..count], self.bytes_max).await?;
+        // Other connections may have filled the part meanwhile.
+        if let Some(window) = self.reply_window() {
+            reader.keep_first(&mut answers, window);
+            self.rationed_reads = (2 * answers.len()).max(1);
+        }
         if answers.len() < count {
             *size = (2 * answers.len()).max(1);
         }

@@ -14,8 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::here::Sequencer;
+use super::intake::Intake;
 use super::item::{Alone, Item, What, as_one, behind_failure, impossible};
-use super::running::{Flow, Running, Tail};
+use super::running::{FIRST_READS, Flow, Running, Tail};
 use super::unpublished::Unpublished;
 use crate::route::driver::{Abort, Body, Done, Output, Part};
 use crate::route::presence::Presence;
@@ -64,6 +65,11 @@ impl Slice {
     /// Returns the state of its client.
     pub fn presence(&self) -> &Presence {
         &self.flow.presence
+    }
+
+    /// Returns the pace of its client.
+    pub fn intake(&self) -> &Arc<Intake> {
+        &self.flow.intake
     }
 
     fn push(&self, item: Item) {
@@ -167,6 +173,7 @@ impl Slice {
             unpublished: Unpublished::default(),
             is_behind: before == InFlight::Logged,
             bytes_max,
+            rationed_reads: FIRST_READS,
         };
         sequencer.host.spawn_here(running.run());
         if self.tail.is_some() { InFlight::Scripts } else { InFlight::Closed }

@@ -12,15 +12,20 @@ use smallvec::SmallVec;
 use super::command::Command;
 use super::context::Context;
 use super::{auth, busy};
-use crate::connection::pipeline::{LARGE_BYTES, OUT_BYTES_MAX};
+use crate::connection::pipeline::LARGE_BYTES;
 use crate::resp::client::Replies;
 use crate::resp::parser::{Args, Batch};
 
 type Keys<'a> = SmallVec<&'a [u8], PREFETCH_GROUP>;
 
-/// Answers the GET at the start of the batch, and those behind it. Returns their number. The connection has
-/// no command in flight.
-pub(in crate::resp) fn answer_gets(get: &Command, context: &mut Context<'_>, batch: &Batch) -> usize {
+/// Answers the GET at the start of the batch, and those behind it, until the output has `full_bytes`. Returns
+/// their number. The connection has no command in flight.
+pub(in crate::resp) fn answer_gets(
+    get: &Command,
+    context: &mut Context<'_>,
+    batch: &Batch,
+    full_bytes: usize,
+) -> usize {
     if !batch.current().is_some_and(|args| is_plain(get, context, args)) {
         return 0;
     }
@@ -41,7 +46,7 @@ pub(in crate::resp) fn answer_gets(get: &Command, context: &mut Context<'_>, bat
     }
     let (begin, to, mut hits) = (context.to.out.len(), &mut context.to, 0);
     let count = context.server.sequencer.read_here(&keys, &mut |value| {
-        let fits = to.out.len() < OUT_BYTES_MAX && value.is_none_or(|value| value.len() < LARGE_BYTES);
+        let fits = to.out.len() < full_bytes && value.is_none_or(|value| value.len() < LARGE_BYTES);
         if fits {
             to.value_or_null(value);
             hits += u64::from(value.is_some());

@@ -26,15 +26,35 @@ pub(super) async fn pipelines_are_not_read(rng: &mut StdRng, traces: &Traces) ->
     play(rng, traces, &crowds).await
 }
 
-pub(super) async fn small_replies_are_read_steadily(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+/// Plays steady readers, at a node whose answers arrive from another one whether or not the client reads.
+async fn read_steadily(
+    rng: &mut StdRng,
+    traces: &Traces,
+    count: usize,
+    loads: &[Load],
+) -> Result<(), String> {
     let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
-    // The answers of another node arrive whether or not the client reads.
     let entry = (cluster.site.copies_of("value").1[0] + 1) % 3;
-    for count in [10, 14] {
-        let readers = Crowd { count, load: Load::Reads(25), sends: Pace::Prompt, reads: Pace::Steady };
+    for &load in loads {
+        let readers = Crowd { count, load, sends: Pace::Prompt, reads: Pace::Steady };
         beside_bystander(&cluster.site, entry, &[readers]).await?;
     }
     Ok(())
+}
+
+pub(super) async fn small_replies_are_read_steadily(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    let loads = [Load::Reads(25), Load::ReadsByKey(25), Load::ReadsBehindWrite(25)];
+    read_steadily(rng, traces, 20, &loads).await?;
+    // On one node the answers behind a write are ready before its reply.
+    let readers = loads.map(|load| Crowd { count: 7, load, sends: Pace::Prompt, reads: Pace::Steady });
+    play(rng, traces, &readers).await
+}
+
+pub(super) async fn more_clients_read_steadily_than_fit(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    read_steadily(rng, traces, 400, &[Load::Reads(25)]).await
 }
 
 pub(super) async fn many_clients_stop_within_small_requests(
