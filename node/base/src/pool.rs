@@ -142,6 +142,8 @@ pub struct Pool {
     granted: AtomicU64,
     peak: AtomicU64,
     by_share: [AtomicU64; 6],
+    /// The sum of the grants of requests that are not ordinary.
+    large_requests: AtomicU64,
     /// Whether a request may grow although the clients hold much. One does, so that it can be completed.
     is_turn_taken: AtomicBool,
     /// Counts the large grants that have shrunk or ended.
@@ -164,6 +166,7 @@ impl Default for Pool {
             granted: AtomicU64::default(),
             peak: AtomicU64::default(),
             by_share: Default::default(),
+            large_requests: AtomicU64::default(),
             is_turn_taken: AtomicBool::default(),
             releases: AtomicU64::default(),
             given_up: AtomicU64::default(),
@@ -284,7 +287,7 @@ impl Pool {
 
     /// Returns an empty grant.
     pub fn grant(self: &Arc<Self>, share: Share) -> Grant {
-        Grant { pool: Arc::clone(self), share, bytes: 0, has_turn: false, is_whole: false }
+        Grant { pool: Arc::clone(self), share, bytes: 0, large_bytes: 0, has_turn: false, is_whole: false }
     }
 
     /// Counts memory that is already allocated.
@@ -341,6 +344,8 @@ pub struct Grant {
     pool: Arc<Pool>,
     share: Share,
     bytes: u64,
+    /// Its part of [`Pool::large_requests`].
+    large_bytes: u64,
     has_turn: bool,
     /// Whether it asks for all that an unfinished request needs, and so will not wait while it has that.
     is_whole: bool,
@@ -427,6 +432,7 @@ impl Grant {
     /// Returns the new sums of all grants, and of those of its share.
     fn add(&mut self, more: u64) -> (u64, u64) {
         self.bytes += more;
+        self.note_size();
         audit::note_grant(more as i64);
         let [all, own] =
             [&self.pool.granted, self.pool.of(self.share)].map(|sum| sum.fetch_add(more, Relaxed));
@@ -435,9 +441,19 @@ impl Grant {
 
     fn subtract(&mut self, less: u64) {
         self.bytes -= less;
+        self.note_size();
         audit::note_grant(-(less as i64));
         self.pool.granted.fetch_sub(less, Relaxed);
         self.pool.of(self.share).fetch_sub(less, Relaxed);
+    }
+
+    fn note_size(&mut self) {
+        let large_bytes =
+            if self.share == Share::Requests && !self.is_ordinary(self.bytes) { self.bytes } else { 0 };
+        let change = large_bytes.wrapping_sub(std::mem::replace(&mut self.large_bytes, large_bytes));
+        if change != 0 {
+            self.pool.large_requests.fetch_add(change, Relaxed);
+        }
     }
 
     fn note_peak(&self, all: u64) {
@@ -477,7 +493,15 @@ impl Grant {
             Share::Clients => all <= bound && of_share <= if self.is_whole { part } else { part / 2 },
             // A part of the pool stays free for the work of these requests.
             Share::Requests => {
-                all <= bound && of_share + pool.part(PART_PERCENT) <= bound && (is_ordinary || others <= part)
+                // An ordinary one may join the crowd with about twice its weight.
+                let crowd =
+                    || 2 * others.saturating_sub(pool.large_requests.load(Relaxed)) + pool.crowd_bytes();
+                let is_next = if is_ordinary {
+                    crowd() <= pool.part(2 * (PART_PERCENT + STEP_PERCENT))
+                } else {
+                    others <= part
+                };
+                all <= bound && of_share + pool.part(PART_PERCENT) <= bound && is_next
             }
             Share::Work => {
                 let of_clients = pool.granted_to(Share::Clients);

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 from ..case import PLACEMENTS, Run, case
 from ..client import Command, Connection, ReplyError, encode
 from ..closed_loop import allow_connections
-from ..processes import Failure, memory_bytes
+from ..processes import Failure
 from ..servers import Servers, start_peer
-from .small_memory import FORK, MIB, at_once, errors_of
+from .small_memory import FORK, MIB, at_once, errors_of, sample
 
 SAMPLE_S = 0.02
 # A steady client moves its bytes in so many steps, with this pause.
@@ -42,16 +42,6 @@ def socket_bytes(port: int) -> int:
     """Returns the bytes in the kernel's queues of a server's connections."""
     rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
     return sum(int(queue, 16) for row in rows if row[1] == f"0100007F:{port:04X}" for queue in row[4].split(":"))
-
-
-def sample(servers: Servers, peak_bytes: Any) -> None:
-    parent = os.getppid()
-    while os.getppid() == parent:
-        for pid, port in zip(servers.pids, servers.ports, strict=True):
-            # A server that has ended has no such field.
-            with contextlib.suppress(OSError, IndexError):
-                peak_bytes.value = max(peak_bytes.value, memory_bytes(pid, "RssAnon") + socket_bytes(port))
-        time.sleep(SAMPLE_S)
 
 
 def stand_by(port: int, longest_s: Any, errors: Any) -> None:
@@ -198,7 +188,8 @@ LOADS = {
 def measure(run: Run, load: Load, where: str, servers: Servers) -> list[str]:
     """Prints the row of a load, and returns its faults."""
     peak_bytes, longest_s, errors = FORK.Value("q", 0), FORK.Value("d", 0), FORK.SimpleQueue()
-    for target, args in ((sample, (servers, peak_bytes)), (stand_by, (servers.ports[0], longest_s, errors))):
+    sampled = (servers.pids, peak_bytes, lambda place: socket_bytes(servers.ports[place]), SAMPLE_S)
+    for target, args in ((sample, sampled), (stand_by, (servers.ports[0], longest_s, errors))):
         process = FORK.Process(target=target, args=args, daemon=True)
         process.start()
         run.stack.callback(process.kill)

@@ -33,14 +33,15 @@ OF_A_FAILOVER = re.compile(r"UNKNOWN|TRYAGAIN|CLUSTERDOWN")
 Errors = Counter[str]
 
 
-def sample(pids: list[int], peak_bytes: Any) -> None:
+def sample(pids: list[int], peak_bytes: Any, beside: Callable[[int], int] = lambda _: 0, pause_s: float = SAMPLE_S) -> None:
+    """Keeps the peak of the processes' anonymous memory, and of what `beside` counts for the one at each place."""
     parent = os.getppid()
     while os.getppid() == parent:
-        for pid in pids:
+        for place, pid in enumerate(pids):
             # A killed node has no such field.
             with contextlib.suppress(OSError, IndexError):
-                peak_bytes.value = max(peak_bytes.value, memory_bytes(pid, "RssAnon"))
-        time.sleep(SAMPLE_S)
+                peak_bytes.value = max(peak_bytes.value, memory_bytes(pid, "RssAnon") + beside(place))
+        time.sleep(pause_s)
 
 
 def stand_by(ports: list[int], longest_s: Any, errors: Any) -> None:

@@ -90,23 +90,24 @@ impl Pool {
         self.holders.paced_bytes.load(Relaxed).min(self.granted_to(Share::Clients))
     }
 
+    /// Returns the memory that waits for the clients of the crowd.
+    pub(super) fn crowd_bytes(&self) -> u64 {
+        self.holders.crowd_bytes.load(Relaxed).min(self.granted_to(Share::Clients))
+    }
+
     /// Returns the bytes by which the crowd exceeds the part of the clients and the room of small requests.
     pub(super) fn excess_of_crowd(&self) -> u64 {
-        self.holders
-            .crowd_bytes
-            .load(Relaxed)
-            .min(self.paced_bytes())
-            .saturating_sub(2 * self.part_of_clients())
+        self.crowd_bytes().saturating_sub(2 * self.part_of_clients())
     }
 
     /// Closes the clients of the crowd that have made the least progress, until they have held so many bytes.
-    /// Returns whether there were any.
-    fn thin_out_crowd(&self, mut bytes: u64) -> bool {
+    /// Spares those with progress within `patience`. Returns whether there were any.
+    fn thin_out_crowd(&self, mut bytes: u64, patience: Duration) -> bool {
         if bytes == 0 || PoolBug::SteadyReadersStay.is_planted() {
             return false;
         }
         let holders = self.holders.paced.lock();
-        let slow = || slower_than(&holders, CROWD_SLOW_AFTER).filter(|it| it.is_of_crowd);
+        let slow = || slower_than(&holders, patience).filter(|it| it.is_of_crowd);
         if !self.hold_much(slow()) {
             return false;
         }
@@ -127,12 +128,16 @@ impl Pool {
     }
 
     /// Closes the slow client with the least progress, if the slow ones can be what a share waits for. Those
-    /// that hold little come last, unless their number keeps an ordinary request waiting.
-    pub(super) fn close_slowest(&self, waiting: Share, is_ordinary: bool) {
+    /// that hold little come last, unless their number keeps an ordinary request waiting. If that is
+    /// `overdue`, even steady progress does not spare them.
+    pub(super) fn close_slowest(&self, waiting: Share, is_ordinary: bool, is_overdue: bool) {
         let part = self.part_of_clients();
-        let is_crowded_out = waiting == Share::Clients && self.holders.first_bytes() + SMALL_BYTES > part
-            || self.paced_bytes() > part && self.granted.load(Relaxed) > self.part(LARGE_PERCENT);
-        if is_ordinary && self.thin_out_crowd(self.excess_of_crowd().max(is_crowded_out.into())) {
+        let is_outnumbered = is_overdue && self.crowd_bytes() > part + part / 2;
+        let patience = if is_outnumbered { Duration::ZERO } else { CROWD_SLOW_AFTER };
+        let is_crowded_out = is_outnumbered
+            || waiting == Share::Clients && self.holders.first_bytes() + SMALL_BYTES > part
+            || self.paced_bytes() > part / 2 && self.granted.load(Relaxed) > self.part(LARGE_PERCENT);
+        if is_ordinary && self.thin_out_crowd(self.excess_of_crowd().max(is_crowded_out.into()), patience) {
             return;
         }
         let holders = self.holders.paced.lock();
@@ -268,7 +273,7 @@ impl Holder {
         holders.paced_bytes.fetch_add(bytes, Relaxed);
         holders.crowd_bytes.fetch_add(paced.crowd_bytes(), Relaxed);
         holders.paced.lock().insert(place, paced);
-        pool.thin_out_crowd(pool.excess_of_crowd());
+        pool.thin_out_crowd(pool.excess_of_crowd(), CROWD_SLOW_AFTER);
         let _wait = Wait { holder: self, place };
         close.notified().await;
     }

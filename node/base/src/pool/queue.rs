@@ -155,11 +155,12 @@ impl Grant {
                 false => Urgency::None,
             };
             if is_stuck || self.may_pass(bytes) || place.is_first_of_its_kind() {
-                let wants_turn = !self.may_pass(bytes) || began.elapsed() >= LAST_AFTER;
+                let is_overdue = began.elapsed() >= LAST_AFTER;
+                let wants_turn = !self.may_pass(bytes) || is_overdue;
                 if self.grow(bytes, urgency) || wants_turn && self.grow_in_turn(bytes) {
                     return Ok(());
                 }
-                pool.close_slowest(self.share, self.is_ordinary(bytes));
+                pool.close_slowest(self.share, self.is_ordinary(bytes), is_overdue);
             }
             // The clients that hold much make progress, or are closed.
             if is_first && since.elapsed() >= STUCK_MAX && pool.paced_bytes() < pool.margin_of_clients() {

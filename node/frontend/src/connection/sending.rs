@@ -115,7 +115,8 @@ impl<P: ClientProtocol, S: AsyncRead + AsyncWrite + Unpin + Send> Connection<P, 
                 () = self.protocol.killed() => return Err(io::ErrorKind::ConnectionAborted.into()),
                 () = self.memory.until_unread(bytes, since) => {
                     // A closed socket would keep its unsent bytes in the kernel.
-                    drop((self.tcp)(&self.stream.stream).map(|it| SockRef::from(it).set_linger(Some(Duration::ZERO))));
+                    let tcp = (self.tcp)(&self.stream.stream);
+                    drop(tcp.map(|it| SockRef::from(it).set_linger(Some(Duration::ZERO))));
                     let text = "the client does not read its replies";
                     return Err(io::Error::new(io::ErrorKind::TimedOut, text));
                 }

@@ -8,18 +8,23 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use caskade_base::pool::Pool;
+use caskade_kv::Outcome;
 use tokio::sync::Notify;
 
 /// The smallest and the largest window, in bytes.
 const WINDOWS: [usize; 2] = [16 << 10, 256 << 10];
 /// Bytes that a client takes for each byte of its window. A socket takes some that nobody reads.
 const TAKEN_PER_BYTE: usize = 16;
+/// Bytes that the reads of a new connection are expected to answer, each.
+const FIRST_ANSWER_BYTES: usize = 16 << 10;
 
 /// The pace at which one client takes its replies.
 #[derive(Debug, Default)]
 pub struct Intake {
     /// The bytes since the client last kept its connection waiting.
     taken_bytes: AtomicUsize,
+    /// The mean bytes of the last answers to reads; 0 before the first.
+    answer_bytes: AtomicUsize,
     is_writing: AtomicBool,
     /// Whether a slice waits for the end of that write.
     is_awaited: AtomicBool,
@@ -75,11 +80,28 @@ impl Intake {
         self.is_awaited.load(Relaxed) && self.is_writing.load(Relaxed)
     }
 
+    /// Notes the outcomes of so many reads.
+    pub(super) fn note_answers<'a>(&self, reads: usize, outcomes: impl Iterator<Item = &'a Outcome>) {
+        if reads > 0 {
+            self.answer_bytes.store(outcomes.map(Outcome::bytes).sum::<usize>() / reads + 1, Relaxed);
+        }
+    }
+
+    /// Returns the bytes that so many reads will probably answer.
+    pub(super) fn expected_bytes(&self, reads: usize) -> usize {
+        reads * Some(self.answer_bytes.load(Relaxed)).filter(|bytes| *bytes > 0).unwrap_or(FIRST_ANSWER_BYTES)
+    }
+
+    /// Returns how many reads will probably answer these bytes, and at least one.
+    pub(super) fn reads_within(&self, bytes: usize) -> usize {
+        (bytes / self.expected_bytes(1)).max(1)
+    }
+
     /// Waits until the client has taken the replies so far. The caller runs on the connection's thread.
     pub(super) async fn until_taken(&self) {
+        self.is_awaited.store(true, SeqCst);
         // The connection has yet to see the newest answers.
         tokio::task::yield_now().await;
-        self.is_awaited.store(true, SeqCst);
         while self.is_writing.load(SeqCst) {
             self.written.notified().await;
         }

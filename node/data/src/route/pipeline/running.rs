@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use caskade_base::mutation::{Mutation, planted};
+use caskade_base::pool::Share;
 use caskade_kv::{Action, ActionError, Answer, Failure, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -26,8 +27,8 @@ use crate::route::way::{Kind, Way, next_piece, stops_pipeline};
 
 /// Number of the commands that succeed for each one by which a window grows.
 const GROWTH_COMMANDS: usize = 4;
-/// Number of the reads in the first piece of a slice, while replies are rationed.
-pub(super) const FIRST_READS: usize = 8;
+/// Bytes that the reads of a forwarded write should answer. These cannot be dropped, and fill a receipt.
+const RIDING_BYTES: usize = 256 << 10;
 
 /// The state of a connection that outlasts its slices.
 pub(super) struct Flow {
@@ -82,8 +83,6 @@ pub(super) struct Running {
     pub(super) is_behind: bool,
     /// Upper bound of the values that are read together.
     pub(super) bytes_max: usize,
-    /// Upper bound of their number, while replies are rationed.
-    pub(super) rationed_reads: usize,
 }
 
 impl Running {
@@ -176,8 +175,19 @@ impl Running {
         let plan = |size| next_piece(self.items.iter().take(size).map(Item::as_command), &**committer);
         match plan(size) {
             (count, Way::Locked) if count > self.flow.window() => plan(self.flow.window()),
+            (count, Way::Forward(_) | Way::KeyQueue) if let Some(place) = self.excess_rider(count) => {
+                plan(place)
+            }
             piece => piece,
         }
+    }
+
+    /// Returns the place of the first read that is too many for a forwarded piece of `count` commands.
+    fn excess_rider(&self, count: usize) -> Option<usize> {
+        let kinds = || self.items.iter().take(count).map(|item| item.kind);
+        let mut reads = kinds().enumerate().filter(|(_, kind)| *kind == Kind::Read);
+        let (place, _) = reads.nth(self.flow.intake.reads_within(RIDING_BYTES))?;
+        kinds().any(|kind| kind != Kind::Read).then_some(place)
     }
 
     fn reply_window(&self) -> Option<usize> {
@@ -281,14 +291,19 @@ impl Running {
     /// Executes the first `count` commands, which only read, or as many as find their keys unchanged. Sets
     /// the `size` of the next piece if they are fewer.
     async fn read(&mut self, count: usize, size: &mut usize) -> Result<(), Abort> {
-        let count = if self.reply_window().is_some() { count.min(self.rationed_reads) } else { count };
+        let (intake, window) = (&self.flow.intake, self.reply_window());
+        let count = window.map_or(count, |window| count.min(intake.reads_within(window)));
         let reader = &self.sequencer.driver.committer.reader;
+        let pool = &self.sequencer.driver.shared().pool;
+        // Otherwise all connections of a burst would find the part empty.
+        let expected = window.map_or(intake.expected_bytes(count).min(self.bytes_max) as u64, |_| 0);
+        let expected = (expected > pool.uncounted()).then(|| pool.count(Share::Clients, expected));
         let mut answers =
             reader.read_validated(&self.items.make_contiguous()[..count], self.bytes_max).await?;
-        // Other connections may have filled the part meanwhile.
-        if let Some(window) = self.reply_window() {
+        drop(expected);
+        intake.note_answers(answers.len(), answers.iter().flatten());
+        if let Some(window) = intake.window(pool) {
             reader.keep_first(&mut answers, window);
-            self.rationed_reads = (2 * answers.len()).max(1);
         }
         if answers.len() < count {
             *size = (2 * answers.len()).max(1);
@@ -322,6 +337,8 @@ impl Running {
             Box::pin(committer.in_turn((*operation).clone(), start)).await
         };
         if let Ok(Outcome::Transaction(Some(outcomes))) = answer {
+            let reads = self.items.iter().take(count).filter(|item| item.kind == Kind::Read).count();
+            self.flow.intake.note_answers(reads, outcomes.iter().flatten());
             self.answer(Done { outcomes, ..Done::default() }, Vec::new());
             return Ok(());
         }

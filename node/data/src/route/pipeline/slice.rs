@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::here::Sequencer;
 use super::intake::Intake;
 use super::item::{Alone, Item, What, as_one, behind_failure, impossible};
-use super::running::{FIRST_READS, Flow, Running, Tail};
+use super::running::{Flow, Running, Tail};
 use super::unpublished::Unpublished;
 use crate::route::driver::{Abort, Body, Done, Output, Part};
 use crate::route::presence::Presence;
@@ -173,7 +173,6 @@ impl Slice {
             unpublished: Unpublished::default(),
             is_behind: before == InFlight::Logged,
             bytes_max,
-            rationed_reads: FIRST_READS,
         };
         sequencer.host.spawn_here(running.run());
         if self.tail.is_some() { InFlight::Scripts } else { InFlight::Closed }

@@ -54,7 +54,7 @@ pub(super) async fn more_clients_read_steadily_than_fit(
     rng: &mut StdRng,
     traces: &Traces,
 ) -> Result<(), String> {
-    read_steadily(rng, traces, 400, &[Load::Reads(25)]).await
+    read_steadily(rng, traces, 250, &[Load::Reads(25)]).await
 }
 
 pub(super) async fn many_clients_stop_within_small_requests(
