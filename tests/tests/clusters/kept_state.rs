@@ -169,19 +169,27 @@ fn full_node_reads_expires_and_deletes_its_largest_value() {
 
 #[test]
 fn node_that_restarts_without_free_memory_catches_up() {
-    // The copies must outlast the node's first report of its memory.
+    // The copies take minutes until the test lifts that limit.
     let builder = Builder::new(2).arg("--min-replicas-to-write", "0").arg("--migration-bytes-per-s", "64K");
     with_cluster(builder, LIMIT, async |cluster| {
         cluster.wait_converged(SOON).await?;
         let returning = 1 - cluster.wait_coordinator(SOON).await?;
         let mut client = cluster.node(1 - returning)?.client().await?;
-        let records =
-            |value: &str| Vec::from_iter((0..100).map(|number| (format!("key{number}"), value.repeat(1000))));
+        let records = |value: &str| {
+            Vec::from_iter((0..2000).map(|number| (format!("key{number}"), value.repeat(3000))))
+        };
         client.set_all(&records("old")).await?;
         cluster.node_mut(returning)?.stop().await?;
         client.set_all(&records("new")).await?;
         cluster.node_mut(returning)?.set_variable("CASKADE_MEMORY_LIMIT", Some("1M"));
         cluster.node_mut(returning)?.restart().await?;
+        let is_reported = async || {
+            let nodes: String = client.ask(&mut cmd("CASK.NODES")).await?;
+            ensure!(nodes.contains(r#""memory_limit_bytes":1048576"#), "{nodes}");
+            Ok(())
+        };
+        eventually("the coordinator has the report of the memory", SOON, is_reported).await?;
+        client.ask::<()>(cmd("CONFIG").arg(&["SET", "migration_bytes_per_s", "0"])).await?;
         cluster.wait_converged(SOON).await?;
         cluster.assert_copies_equal(2).await.map(drop)
     });

@@ -176,11 +176,20 @@ async fn flush_removes_all_keys_now_or_later() {
     ask(&mut stream, "stats items\r\n", "STAT items:1:number 0\r\nEND\r\n").await;
     ask(
         &mut stream,
-        "set k 0 0 1\r\nx\r\nflush_all 1\r\nget k\r\n",
+        "set k 0 0 1\r\nx\r\nflush_all 9999\r\nget k\r\n",
         "STORED\r\nOK\r\nVALUE k 0 1\r\nx\r\nEND\r\n",
     )
     .await;
-    tokio::time::sleep(Duration::from_millis(1500)).await;
+    ask(&mut stream, "flush_all 1\r\n", "OK\r\n").await;
+    let mut items = *b"STAT items:1:number 1\r\nEND\r\n";
+    for _ in 0..6000 {
+        stream.write_all(b"stats items\r\n").await.unwrap();
+        stream.read_exact(&mut items).await.unwrap();
+        if items.ends_with(b" 0\r\nEND\r\n") {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     ask(&mut stream, "get k\r\n", "END\r\n").await;
 }
 
