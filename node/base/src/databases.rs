@@ -10,7 +10,7 @@ mod pause;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -103,27 +103,17 @@ pub fn name_of(key: &[u8]) -> &[u8] {
 pub struct Flush {
     /// Its stored databases; `None`: all.
     pub stored: Option<BTreeSet<Database>>,
-    /// The positions of the keys that its transaction has written behind it.
-    pub kept: BTreeSet<u64>,
+    /// The name of the receipt that lists the keys which its transaction has written behind it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receipt: Option<String>,
     /// Whether it has taken so long that its hold no longer stops the clients of other databases.
     pub is_long: bool,
     /// Whether a node has tried in vain to end it. Its clients then wait only for a limited time.
     #[serde(default)]
     pub is_stuck: bool,
     /// Set while its transaction may not have committed. The flush counts only if it has.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proof: Option<Proof>,
-}
-
-/// A key that shows whether a transaction has committed during a standstill.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proof {
-    /// The stored key.
-    pub key: Vec<u8>,
-    /// Its version before the transaction; 0: it was absent.
-    pub former_version: u64,
-    /// Cluster time at which the last value of the transaction expires; 0: it only removes keys.
-    pub lives_until_ms: u64,
+    #[serde(default)]
+    pub awaits_commit: bool,
 }
 
 impl Flush {
@@ -149,6 +139,9 @@ pub struct Numbering {
     /// The name by which a flush recognizes its own hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<String>,
+    /// Epoch in which that hold has begun, unless this is its first text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_since: Option<Epoch>,
     /// The flush for which the numbering is held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flush: Option<Flush>,
@@ -203,6 +196,11 @@ impl Numbering {
         if self.is_paused { self.databases.moving().map(|moving| moving.database) } else { None }
     }
 
+    /// Returns the epoch in which its hold has begun; `None` if it has no author who stops all other clients.
+    pub fn standstill_since(&self) -> Option<Epoch> {
+        (self.is_held && self.author.is_some()).then(|| self.held_since.unwrap_or(self.since))
+    }
+
     /// Returns whether the hold is that of a long flush, which stops only the clients of its databases.
     pub fn has_long_flush(&self) -> bool {
         self.flush.as_ref().is_some_and(|flush| flush.is_long)
@@ -232,6 +230,8 @@ pub struct Directory {
     present: watch::Sender<(Arc<Numbering>, u64)>,
     /// The same stamp, which each command reads.
     stamp: AtomicU64,
+    /// Whether the numbering is held, which each request of another node reads.
+    is_held: AtomicBool,
     /// For each connection, by the address of its entry, the stamp under which its commands are in flight.
     users: Mutex<BTreeMap<usize, Arc<AtomicU64>>>,
     /// Number of the [`Excuse`]s. It changes only under the lock of `users`.
@@ -259,6 +259,7 @@ impl Default for Directory {
         Self {
             present,
             stamp: stamp.into(),
+            is_held: false.into(),
             users: Mutex::default(),
             excused: 0.into(),
             pause: watch::Sender::new(None),
@@ -273,6 +274,12 @@ impl Directory {
         Arc::clone(&self.present.borrow().0)
     }
 
+    /// Returns the present numbering if it is held.
+    #[inline]
+    pub fn held(&self) -> Option<Arc<Numbering>> {
+        self.is_held.load(Ordering::SeqCst).then(|| self.present())
+    }
+
     /// Replaces the numbering. Returns whether a number has other keys now.
     pub fn adopt(&self, numbering: Numbering) -> bool {
         let mut has_changed = false;
@@ -281,6 +288,7 @@ impl Directory {
                 return false;
             }
             has_changed = present.databases != numbering.databases;
+            self.is_held.store(numbering.is_held, Ordering::SeqCst);
             (*present, *stamp) = (Arc::new(numbering), *stamp + 1);
             self.stamp.store(*stamp, Ordering::SeqCst);
             true

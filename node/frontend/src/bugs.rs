@@ -19,5 +19,7 @@ caskade_engine::planted_bugs! {
         RunsForLeftClient,
         /// R34: the hold names the flush of a transaction only after that has committed.
         FlushFollowsItsTransaction,
+        /// R14: a blocking pop does not watch the keys before the one that it has chosen.
+        PopPassesFilledKey,
     }
 }

@@ -176,6 +176,11 @@ impl Draft {
         &self.written
     }
 
+    /// Returns the number of the events of all steps so far.
+    pub fn event_count(&self) -> usize {
+        self.events.len()
+    }
+
     /// Returns the state of a record if a step has written it.
     pub fn written_state(&self, key: &[u8]) -> Option<Option<&Entry>> {
         self.keys.get(key).filter(|state| state.place.is_some()).map(|state| state.entry.as_ref())

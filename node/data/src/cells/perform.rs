@@ -58,10 +58,13 @@ impl Cells {
                     self.cell(partition).published.notify_waiters();
                 }
                 PrimaryAction::Index(appended) => self.publish(partition, appended),
-                PrimaryAction::Answer(Waiter { result, reply, events }) if events.is_empty() => {
+                PrimaryAction::Answer(Waiter { result, reply, is_vote: true, .. }) => {
+                    self.shared.after_events(move || reply.send(result));
+                }
+                PrimaryAction::Answer(Waiter { result, reply, events, .. }) if events.is_empty() => {
                     reply.send(result);
                 }
-                PrimaryAction::Answer(Waiter { result, reply, events }) => {
+                PrimaryAction::Answer(Waiter { result, reply, events, .. }) => {
                     self.shared.notify((partition, primary.term()), events, move || reply.send(result));
                 }
                 PrimaryAction::Abandon(Waiter { reply, events, .. }) => {

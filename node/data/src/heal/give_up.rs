@@ -213,7 +213,7 @@ impl Healer {
                         || !self.shared.engine.has_version(partition, position, version);
                     if !overtaken {
                         let (result, reply) = (Ok(Outcome::Changed(true)), Reply::Local(sender));
-                        let waiter = Waiter { result, reply, events: Vec::new() };
+                        let waiter = Waiter::of(result, reply, Vec::new());
                         let tombstone = record(key.clone(), Effect::Remove);
                         let (now_ms, time_ms) =
                             (self.shared.host.monotonic_ms(), self.shared.history_time_ms());

@@ -101,5 +101,11 @@ caskade_engine::planted_bugs! {
         BrokerHidesGap,
         /// CLIENT PAUSE replies while earlier writes are in flight, which are then acknowledged after it.
         PauseIgnoresStartedWrites,
+        /// R34: during a flush, primaries serve the commands of a node that the flush has not waited for.
+        ServesStragglers,
+        /// R36: each partition of a transaction sends its own keyspace events, so they change places.
+        SharesSendEvents,
+        /// R36: a partition votes while its earlier keyspace events are on their way to the broker.
+        VoteOvertakesEvents,
     }
 }

@@ -52,6 +52,14 @@ pub(crate) struct Waiter<R> {
     pub(crate) reply: R,
     /// Events of the write that clients are notified of once it is published.
     pub(crate) events: Vec<KeyEvent>,
+    /// Whether it confirms a share, whose events another node may then send.
+    pub(crate) is_vote: bool,
+}
+
+impl<R> Waiter<R> {
+    pub(crate) fn of(result: Result<Outcome, Failure>, reply: R, events: Vec<KeyEvent>) -> Self {
+        Self { result, reply, events, is_vote: false }
+    }
 }
 
 /// Decision on an operation, before anything is ordered.
@@ -172,7 +180,15 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         };
         let Decided { mut result, mut records, saw_pending, events, time_ms } = decided;
         node.keep(action, &mut result, &mut records);
-        let (waiter, time_ms) = (Waiter { result, reply, events }, time_ms.or(self.next_time_ms(now)));
+        let is_vote = matches!(
+            action,
+            Action::TwoPhase(
+                _,
+                TwoPhase::Vote { .. } | TwoPhase::Prepare { .. } | TwoPhase::PrepareAt { .. }
+            )
+        );
+        let (waiter, time_ms) =
+            (Waiter { result, reply, events, is_vote }, time_ms.or(self.next_time_ms(now)));
         if records.is_empty() {
             let waits = match action {
                 _ if !saw_pending => Err(waiter),

@@ -39,7 +39,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         }
         let count = records.len();
         if count > 0 {
-            let waiter = Waiter { result: Ok(Outcome::Changed(true)), reply, events };
+            let waiter = Waiter::of(Ok(Outcome::Changed(true)), reply, events);
             self.order_with_origins((node, now), || Cause::Upkeep, records, self.next_time_ms(now), waiter);
         }
         Some(count)

@@ -89,15 +89,15 @@ pub(crate) use need::{KeptRoom, Need};
 pub(crate) use origin::{Origin, position_of_share};
 pub(crate) use pending::records_bytes;
 pub(crate) use primary::{Phase, Primary};
-pub(crate) use receipts::{bars_request, popped, receipt_of, returns_to};
+pub(crate) use receipts::{RECEIPT_BYTES_MAX, bars_request, popped, receipt_of, returns_to};
 pub(crate) use recovery::{RecoveryStep, StepFailure};
 pub(crate) use replica::ReplicaLog;
 pub(crate) use role::{LocalCopy, Role};
 pub(crate) use surroundings::{Conditions, Surroundings, Unknown};
 pub(crate) use sweep::{Owned, Swept};
 pub(crate) use transaction::{
-    BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, TOO_MUCH, batch_bytes, check_key_count, check_size,
-    check_step_count, only_deletes,
+    BATCH_BYTES_MAX, OUTCOME_BYTES_MAX, READ_BYTES_MAX, SENT_BYTES_MAX, TOO_MUCH, batch_bytes,
+    check_key_count, check_size, check_step_count, only_deletes,
 };
 pub(crate) use two_phase::{Unfinished, check_share};
 pub(crate) use version::{SEQUENCE_MAX, first_reversal, is_reversal, reversal_version, term_of, version};

@@ -25,7 +25,7 @@ use super::transaction::{BATCH_BYTES_MAX, SENT_BYTES_MAX, TOO_MUCH, batch_bytes,
 /// Version of a receipt's layout: this byte, then a [`Receipt`] in bincode.
 const LAYOUT: u8 = 1;
 /// Upper bound of the bytes of a receipt. One whose outcome is larger has none.
-const RECEIPT_BYTES_MAX: usize = 8 << 20;
+pub(crate) const RECEIPT_BYTES_MAX: usize = 8 << 20;
 /// Time by which a receipt outlasts its request: more than the cluster times of two primaries differ.
 pub(super) const OUTLASTS_MS: u64 = 5_000;
 
@@ -84,12 +84,19 @@ impl Receipt {
 
 /// Returns the write of the receipt of a request that the driver has executed.
 pub(crate) fn receipt_of(once: &Once, outcome: Outcome, value_bytes_max: u64) -> Effect {
-    Receipt { number: once.number, outcome: Some(outcome), undo: None }.effect(once, value_bytes_max)
+    let undo = match &once.purpose {
+        Purpose::Execute { transaction, undo: Some(undo), .. } => {
+            popped_key(transaction, &outcome).map(|key| (key, undo.clone()))
+        }
+        _ => None,
+    };
+    Receipt { number: once.number, outcome: Some(outcome), undo }.effect(once, value_bytes_max)
 }
 
 /// Returns whether the stored receipt of its lane keeps a request from being executed.
 pub(crate) fn bars_request(stored: Option<&Entry>, once: &Once) -> bool {
-    stored.is_some_and(|entry| Receipt::decode(&entry.value).is_none_or(|it| it.number >= once.number))
+    let bars = |it: Receipt| it.number >= once.number || it.undo.is_some();
+    stored.is_some_and(|entry| Receipt::decode(&entry.value).is_none_or(bars))
 }
 
 /// Returns the key to which the elements in a record may still return, if it is the receipt of a pop.

@@ -119,7 +119,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         (swept.records, swept.probes) = (records.len(), probes);
         if !records.is_empty() {
             let records = records.into_iter().map(|(key, value)| plain_record(key, value)).collect();
-            let waiter = Waiter { result: Ok(Outcome::Changed(true)), reply, events: Vec::new() };
+            let waiter = Waiter::of(Ok(Outcome::Changed(true)), reply, Vec::new());
             self.order_decided(records, now.now_ms, self.next_time_ms(now), Some(waiter));
         }
         Some(swept)

@@ -27,7 +27,7 @@ use super::surroundings::{Conditions, Surroundings};
 pub(crate) const READ_BYTES_MAX: usize = 256 << 20;
 /// Upper bound of the records or the answer in one message between nodes. The longest value and its key fit,
 /// and the message's other fields fit into a frame beside them.
-pub(super) const SENT_BYTES_MAX: u64 = 66_048 << 10;
+pub(crate) const SENT_BYTES_MAX: u64 = 66_048 << 10;
 /// Upper bound of the bytes in memory that one transaction answers.
 pub(crate) const OUTCOME_BYTES_MAX: usize = 72 << 20;
 /// Upper bound of the [`batch_bytes`] of all records of one write: below the limits of a frame and of the

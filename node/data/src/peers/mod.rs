@@ -6,4 +6,5 @@ pub(crate) mod durability;
 pub(crate) mod front_ends;
 pub(crate) mod probe;
 pub(crate) mod serve;
+mod stragglers;
 pub(crate) mod uses;

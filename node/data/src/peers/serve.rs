@@ -40,6 +40,7 @@ impl Plane {
     fn on_request(self: &Arc<Self>, from: NodeId, body: &[u8], reply: Responder) {
         let request = wire::decode::<Request, MESSAGE_BYTES_MAX>(body);
         let answer = match request.inspect_err(|error| self.shared.refuse(Refused::Message, from, error)) {
+            Ok(request) if self.shared.is_straggler(from, &request) => self.shared.not_primary(),
             Ok(Request::Execute(operation)) => return self.router.execute_for_peer(operation, reply),
             Ok(Request::Read(operations)) => self.router.read_for_peer(&operations),
             Ok(Request::Write(operations)) => return self.router.write_for_peer(&operations, reply),

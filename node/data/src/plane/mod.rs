@@ -91,7 +91,7 @@ impl Plane {
             shared,
             walker: Walker::new(&cells),
             moments: Moments::new(&cells),
-            blocking: Blocking::new(&router),
+            blocking: Blocking::new(&committer),
             front_ends: FrontEnds::new(&cells.shared),
             router,
             committer,

@@ -89,7 +89,7 @@ impl Numberings {
         &self.shared.databases
     }
 
-    /// Returns a name for the author of a hold that no other one has.
+    /// Returns a name for the author of a hold that no other one has. It begins with the id of this node.
     pub fn new_author(&self) -> String {
         let number = self.authors.fetch_add(1, Ordering::Relaxed);
         format!("{} {} {number}", self.shared.node, self.shared.time.now_ms())

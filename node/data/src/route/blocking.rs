@@ -20,6 +20,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use super::commit::committer::Committer;
+use super::driver::Driver;
 use super::forward::lanes::Lane;
 use super::forward::once::InLane;
 use super::forward::router::Router;
@@ -57,7 +59,10 @@ struct Lines {
 }
 
 /// The part of a node that serves blocked clients.
-pub struct Blocking(Arc<Lines>);
+pub struct Blocking {
+    lines: Arc<Lines>,
+    committer: Arc<Committer>,
+}
 
 /// A client in the lines of its keys. It leaves them when this is dropped.
 pub struct Waiter {
@@ -80,16 +85,19 @@ pub struct Delivery {
 impl Blocking {
     /// Waits until the primaries know the fate of all popped elements, at most for the request time-out.
     pub(crate) async fn await_deliveries(&self) {
-        let router = &self.0.router;
+        let router = &self.lines.router;
         let deadline = router.forwards.deadline();
         while router.receipts.has_open_pops() && router.shared.lease.is_held() && Instant::now() < deadline {
             tokio::time::sleep(FAILURE_PAUSE / 10).await;
         }
     }
 
-    pub(crate) fn new(router: &Arc<Router>) -> Self {
+    pub(crate) fn new(committer: &Arc<Committer>) -> Self {
         let (by_name, clients) = Default::default();
-        Self(Arc::new(Lines { router: Arc::clone(router), by_name, clients }))
+        Self {
+            lines: Arc::new(Lines { router: Arc::clone(&committer.router), by_name, clients }),
+            committer: Arc::clone(committer),
+        }
     }
 
     /// Puts a client into the lines of these keys. `since_ms`: cluster time at which it began to wait.
@@ -102,20 +110,20 @@ impl Blocking {
             drop(sender.try_send(Turn(None)));
         }
         let names = keys.into_iter().map(|key| (key, wanted.clone())).collect();
-        let place = (since_ms, self.0.clients.fetch_add(1, Ordering::Relaxed));
-        let waiter = Waiter { lines: Arc::clone(&self.0), names, place, turns };
-        let reports: Vec<_> = waiter.names.iter().map(|name| self.0.join(name, place, &sender)).collect();
+        let place = (since_ms, self.lines.clients.fetch_add(1, Ordering::Relaxed));
+        let waiter = Waiter { lines: Arc::clone(&self.lines), names, place, turns };
+        let reports: Vec<_> = waiter.names.iter().map(|name| self.lines.join(name, place, &sender)).collect();
         for mut is_reported in reports {
             drop(is_reported.wait_for(|is_reported| *is_reported).await);
         }
         waiter
     }
 
-    /// Executes a blocking pop of one partition, as one try. `undo`: the command that adds its elements
-    /// again.
+    /// Executes a blocking pop from the partition of its key, as one try. It may watch any keys. `undo`: the
+    /// command that adds its elements again.
     pub async fn pop(&self, operation: Operation, undo: Bytes) -> (Answer, Option<Delivery>) {
         // A lane whose last pop could not be settled takes no request until its elements have returned.
-        let (router, mut passed) = (&self.0.router, Vec::new());
+        let (router, mut passed) = (&self.lines.router, Vec::new());
         if planted(Mutation::PopWithoutReceipt) {
             return (router.submit(operation).wait().await, None);
         }
@@ -132,8 +140,17 @@ impl Blocking {
             let purpose = if planted(Mutation::ConfirmEarly) { Purpose::Confirm } else { Purpose::Return };
             let returning = Once { key: once.key.clone(), purpose, ..**once };
             let mut delivery = Delivery { router: Arc::clone(router), settling: Some((returning, lane)) };
-            let answer = router.send_to_primary(operation).wait().await;
+            let is_apart = |key: &Bytes| partition_of(key) != partition_of(&once.key);
+            let spans_partitions = once.transaction().is_some_and(|it| it.keys().any(is_apart));
+            let answer = match spans_partitions {
+                true => self.pop_under_locks(once).await,
+                false => router.send_to_primary(operation).wait().await,
+            };
             match &answer {
+                Err(Failure::Unknown(_)) if spans_partitions => {
+                    self.return_when_decided(delivery);
+                    return (answer, None);
+                }
                 Ok(outcome) if popped(outcome).is_some() => return (answer, Some(delivery)),
                 // Whatever it has taken returns.
                 Err(Failure::Unknown(_)) => return (answer, None),
@@ -147,20 +164,44 @@ impl Blocking {
         (Err(Failure::Refused("too many earlier pops are not settled; nothing was done; retry".into())), None)
     }
 
+    async fn pop_under_locks(&self, receipt: &Once) -> Answer {
+        let driver = Driver::of(&self.committer);
+        match driver.pop(Box::new(receipt.clone())).await {
+            Err(doubt @ Failure::Unknown(_)) => match driver.stored_outcome(receipt).await {
+                Ok(Some(outcome)) => Ok(outcome),
+                _ => Err(doubt),
+            },
+            answer => answer,
+        }
+    }
+
+    /// Keeps the lane of a commit in doubt, which could otherwise overwrite the receipt of a later pop.
+    fn return_when_decided(&self, delivery: Delivery) {
+        let (driver, end) = (Driver::of(&self.committer), Instant::now() + CONFIRMING_MAX);
+        self.lines.router.shared.host.spawn(async move {
+            let Some((receipt, _)) = &delivery.settling else { return };
+            let may_wait = || Instant::now() < end && delivery.router.shared.no_member().is_none();
+            while driver.stored_outcome(receipt).await.is_err() && may_wait() {
+                tokio::time::sleep(FAILURE_PAUSE).await;
+            }
+            drop(delivery);
+        });
+    }
+
     /// Returns whether a client has its turn on any key of which this node is the primary.
     #[inline]
     pub fn has_turns(&self) -> bool {
-        self.0.router.cells.has_turns()
+        self.lines.router.cells.has_turns()
     }
 
     /// Returns whether a client has its turn on this key, and this node is its primary.
     pub fn has_turn(&self, key: &[u8]) -> bool {
-        self.0.router.cells.has_turn(key)
+        self.lines.router.cells.has_turn(key)
     }
 
     /// Waits until these clients are served, or a few of them.
     pub async fn after_turns(&self) {
-        self.0.router.cells.after_turns().await;
+        self.lines.router.cells.after_turns().await;
     }
 }
 

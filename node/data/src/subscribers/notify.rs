@@ -1,6 +1,6 @@
 //! Keyspace notifications: messages to the subscribers on all nodes about the events of published writes.
 //!
-//! Only the primary of a key sends them, once all copies have the write. They pass through the broker, so
+//! A primary sends them, once all copies have the write. They pass through the broker, so
 //! all subscribers get one order. A write is answered when its events have their place in that order, or
 //! after [`ANSWER_TIMEOUT`]. They may die with their node, so any failure ends all subscribers of events.
 
@@ -15,6 +15,7 @@ use caskade_cluster::state::ClusterState;
 use caskade_kv::{EventClasses, KeyEvent};
 use futures::future::join_all;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::batch::{ANSWER_TIMEOUT, Outbox, announcements_of};
@@ -34,6 +35,8 @@ pub struct Notifications {
     are_local: AtomicBool,
     /// The notifications and other messages that nodes have missed.
     pub(crate) gaps: Gaps,
+    /// Closed once the newest events of this node have their place in the order.
+    newest: Mutex<Option<watch::Receiver<()>>>,
     pub(super) outbox: Outbox,
     pub(super) broker: Broker,
 }
@@ -114,15 +117,37 @@ impl Shared {
         } else if !messages.is_empty() {
             let mut announcements = announcements_of(&messages, &[]);
             announcements.iter_mut().for_each(|it| it.source = Some(source));
-            let relayed = join_all(self.post(announcements, true));
+            let (placed, newest) = watch::channel(());
+            let relayed = {
+                let mut former = self.notifications.newest.lock();
+                *former = Some(newest);
+                join_all(self.post(announcements, true))
+            };
             self.host.spawn(async move {
                 // Otherwise the events of a later write at another primary could overtake these.
                 drop(timeout(ANSWER_TIMEOUT, relayed).await);
+                drop(placed);
                 answer();
             });
             return;
         }
         answer();
+    }
+
+    /// Calls `answer` once the events of this node so far have their place in the order. Never blocks.
+    pub(crate) fn after_events(&self, answer: impl FnOnce() + Send + 'static) {
+        let newest = self.notifications.newest.lock().clone();
+        let open = newest.filter(|it| it.has_changed().is_ok() && !DataBug::VoteOvertakesEvents.is_planted());
+        let Some(mut open) = open else { return answer() };
+        self.host.spawn(async move {
+            _ = open.changed().await;
+            answer();
+        });
+    }
+
+    /// Returns whether the events of all nodes pass through a broker.
+    pub(crate) fn relays_events(&self) -> bool {
+        self.notifications.are_spread() && Self::has_broker(&self.state())
     }
 
     /// Ends the subscribers of the events of a write that the next primary may publish without them.
@@ -132,7 +157,7 @@ impl Shared {
         }
     }
 
-    fn messages_of(&self, events: Vec<KeyEvent>) -> Vec<Message> {
+    pub(crate) fn messages_of(&self, events: Vec<KeyEvent>) -> Vec<Message> {
         let (classes, numbering) = (self.notifications.classes(), self.databases.present());
         let mut messages = Vec::new();
         for (key, event) in events {

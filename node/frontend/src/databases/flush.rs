@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caskade_base::databases::{Flush, Namespace, Numbering, Proof};
+use caskade_base::databases::{Flush, Namespace, Numbering};
 use caskade_base::tracking::Invalidation;
 use caskade_data::{DatabaseSizes, Listing, Plane};
 use caskade_engine::replicated::position_of;
@@ -24,8 +24,6 @@ use crate::node::Node;
 const IN_FLIGHT_MAX: usize = 256;
 /// Keys from which on partitions are dropped. That gives readers of changes a gap.
 const LARGE_KEYS: u64 = 50_000;
-/// Upper bound of the kept keys that the numbering names. No other node can complete a flush that keeps more.
-const KEPT_MAX: usize = 10_000;
 /// Longest time for which a node tries a flush without removing a key. It outlasts a failover.
 const STUCK_MAX: Duration = Duration::from_secs(15);
 /// Pause after a failed count or walk.
@@ -45,7 +43,7 @@ pub(crate) async fn flush(node: &dyn Node, only: Option<u16>) -> Result<u64, Fai
     let standstill = prepare(node).await?;
     // A SWAPDB may have come first.
     let stored = number.map(|number| BTreeSet::from([standstill.numbering().databases.stored(number)]));
-    conclude(standstill, stored, &[]).await
+    conclude(standstill, Flush { stored, ..Flush::default() }, Vec::new()).await
 }
 
 /// Stops the other clients, once all partitions have a primary.
@@ -63,22 +61,25 @@ pub(crate) async fn prepare(node: &dyn Node) -> Result<Standstill<'_>, Failure> 
     Standstill::begin(node).await
 }
 
-/// Removes all keys but `kept` from some stored databases, or from all, and ends the standstill. Returns how
-/// many existed.
+/// Removes the keys of a flush but those at the `kept` positions, and ends the standstill. Returns how many
+/// existed.
 ///
 /// # Errors
 /// No key was removed, unless the failure is [`Failure::Unknown`].
 pub(crate) async fn conclude(
     standstill: Standstill<'_>,
-    stored: Option<BTreeSet<u16>>,
-    kept: &[Bytes],
+    mut flush: Flush,
+    kept: Vec<u64>,
 ) -> Result<u64, Failure> {
-    let flush = Flush { stored, kept: kept.iter().map(|key| position_of(key)).collect(), ..Flush::default() };
-    let has_effect = standstill.numbering().flush.is_some() || !kept.is_empty();
-    if !standstill.commit((flush.kept.len() <= KEPT_MAX).then(|| flush.clone())).await {
+    let has_effect = standstill.numbering().flush.is_some();
+    // A flush that keeps nothing may drop all partitions, and its receipt with them.
+    let needless = flush.receipt.take_if(|_| kept.is_empty());
+    flush.awaits_commit = false;
+    if !standstill.commit(flush.clone()).await {
         return Err(lost());
     }
-    complete(standstill, &flush, has_effect).await
+    forget(&standstill, needless.as_deref()).await;
+    complete(standstill, &flush, kept.into_iter().collect(), has_effect).await
 }
 
 /// Removes the keys of database 0 for the delayed flush, which the same entry ends. Fails as [`conclude`].
@@ -89,48 +90,28 @@ pub(super) async fn conclude_delayed(standstill: Standstill<'_>) -> Result<u64, 
     if standstill.write(begin).await != Ok(true) {
         return Err(lost());
     }
-    complete(standstill, &flush, true).await
+    complete(standstill, &flush, BTreeSet::new(), true).await
 }
 
 /// Adds the flush of a transaction to the hold, before that transaction commits.
 ///
 /// # Errors
 /// The transaction must not commit. If the failure is [`Failure::Unknown`], the flush may still count.
-pub(crate) async fn announce(standstill: &Standstill<'_>, mut flush: Flush) -> Result<(), Failure> {
-    if let Some(proof) = &mut flush.proof {
-        proof.former_version = standstill.during(version_of(standstill.node.plane(), proof)).await?;
-    }
-    let is_confirmed = standstill.commit((flush.kept.len() <= KEPT_MAX).then_some(flush)).await;
+pub(crate) async fn announce(standstill: &Standstill<'_>, flush: &Flush) -> Result<(), Failure> {
+    let is_confirmed = standstill.commit(Flush { awaits_commit: true, ..flush.clone() }).await;
     if is_confirmed { Ok(()) } else { Err(lost()) }
 }
 
-/// Returns the version of a proof's key, once no transaction has it locked; 0 if it is absent.
-async fn version_of(plane: &Plane, proof: &Proof) -> Result<u64, Failure> {
-    let key = Bytes::copy_from_slice(&proof.key);
-    // No record has this version, but a write waits for locks.
-    let action = Action::IfVersion(0, Box::new(Action::Delete));
-    let waited = plane.submit(Operation { key: key.clone(), action }).wait().await;
-    waited.map_err(|it| if let Failure::Unknown(why) = it { Failure::Refused(why) } else { it })?;
-    let outcome = plane.submit(Operation { key, action: Action::Inspect }).wait().await?;
-    Ok(if let Outcome::Meta(Some(meta)) = outcome { meta.version } else { 0 })
-}
-
-/// Returns a flush without its proof if its transaction has committed, and otherwise `None`.
-async fn proven(plane: &Plane, flush: &Flush, proof: &Proof) -> Result<Option<Flush>, Failure> {
+/// Returns the positions that a flush keeps; `None` if its transaction has not committed, or it has ended.
+async fn kept_by(plane: &Plane, flush: &Flush) -> Result<Option<Vec<u64>>, Failure> {
+    let Some(receipt) = &flush.receipt else { return Ok(Some(Vec::new())) };
     let deadline = Instant::now() + STUCK_MAX;
-    let version = loop {
-        match version_of(plane, proof).await {
+    loop {
+        match plane.driver().kept_by_flush(receipt).await {
             Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-            version => break version?,
+            kept => return kept,
         }
-    };
-    let flush = Flush { proof: None, ..flush.clone() };
-    Ok(match proof.lives_until_ms {
-        0 => (version == 0).then_some(flush),
-        // All its values would have expired, so a flush that keeps nothing gives its result.
-        until_ms if until_ms <= plane.cluster_ms() => Some(Flush { kept: BTreeSet::new(), ..flush }),
-        _ => (version != 0 && version != proof.former_version).then_some(flush),
-    })
+    }
 }
 
 /// Completes the flush of a hold that its author has abandoned, unless another node does.
@@ -142,18 +123,13 @@ pub(super) async fn take_over(node: &dyn Node, abandoned: Numbering) {
 
 /// Completes the flush of a hold, unless its transaction has not committed, and ends the standstill.
 pub(crate) async fn resume(standstill: Standstill<'_>) {
-    let Some(mut flush) = standstill.numbering().flush else { return standstill.end().await };
-    if let Some(proof) = flush.proof.clone() {
-        flush = match standstill.during(proven(standstill.node.plane(), &flush, &proof)).await {
-            Ok(Some(flush)) => flush,
-            Ok(None) | Err(Failure::Damaged(_)) => return standstill.end().await,
-            Err(failure) => return leave(standstill, flush, &failure).await,
-        };
-        if !standstill.commit(Some(flush.clone())).await {
-            return;
-        }
-    }
-    if let Ok(keys) = complete(standstill, &flush, true).await {
+    let Some(flush) = standstill.numbering().flush else { return standstill.end().await };
+    let kept = match standstill.during(kept_by(standstill.node.plane(), &flush)).await {
+        Ok(Some(kept)) => kept,
+        Ok(None) | Err(Failure::Damaged(_)) => return standstill.end().await,
+        Err(failure) => return leave(standstill, flush, &failure).await,
+    };
+    if let Ok(keys) = conclude(standstill, flush, kept).await {
         tracing::info!(keys, "completed a flush that was interrupted");
     }
 }
@@ -161,7 +137,7 @@ pub(crate) async fn resume(standstill: Standstill<'_>) {
 /// Leaves a flush to the next node that finds its hold abandoned. Only its databases stay stopped.
 async fn leave(standstill: Standstill<'_>, flush: Flush, failure: &Failure) {
     tracing::warn!(%failure, "a flush cannot end, and the clients of its databases get TRYAGAIN; retrying");
-    standstill.commit(Some(Flush { is_long: true, is_stuck: true, ..flush })).await;
+    standstill.commit(Flush { is_long: true, is_stuck: true, ..flush }).await;
 }
 
 /// Checks that a command which does not wait for a database may use its keys.
@@ -178,10 +154,15 @@ pub(crate) fn check_unflushed(numbering: &Numbering, number: u16) -> Result<(), 
 }
 
 /// `has_effect`: whether a part of the flush, or its transaction, may have taken effect before.
-async fn complete(standstill: Standstill<'_>, flush: &Flush, has_effect: bool) -> Result<u64, Failure> {
+async fn complete(
+    standstill: Standstill<'_>,
+    flush: &Flush,
+    kept: BTreeSet<u64>,
+    has_effect: bool,
+) -> Result<u64, Failure> {
     let plane = standstill.node.plane();
     plane.tracking().invalidate(&Invalidation::All);
-    let mut removal = Removal { standstill: &standstill, plane, flush, removed: 0, doubted_ms: None };
+    let mut removal = Removal { standstill: &standstill, plane, flush, kept, removed: 0, doubted_ms: None };
     let result = standstill.during(removal.run()).await;
     let removed = removal.removed;
     let has_effect = has_effect || removed > 0 || removal.doubted_ms.is_some();
@@ -190,7 +171,7 @@ async fn complete(standstill: Standstill<'_>, flush: &Flush, has_effect: bool) -
         return Err(lost());
     }
     let Some(failure) = result.clone().err().filter(|_| has_effect) else {
-        standstill.end().await;
+        end(standstill, flush).await;
         return result.map(|()| removed);
     };
     let why = match failure.is_no_replicas() {
@@ -199,8 +180,8 @@ async fn complete(standstill: Standstill<'_>, flush: &Flush, has_effect: bool) -
         false => failure.to_string(),
     };
     // The remedies for damage need the database.
-    if standstill.numbering().flush.is_none() || matches!(failure, Failure::Damaged(_)) {
-        standstill.end().await;
+    if matches!(failure, Failure::Damaged(_)) {
+        end(standstill, flush).await;
         tracing::warn!(%failure, removed, "a flush has left keys; send it again");
         return Err(partly(&why));
     }
@@ -209,6 +190,18 @@ async fn complete(standstill: Standstill<'_>, flush: &Flush, has_effect: bool) -
         "the flush has begun, and the nodes complete it when they can; until then its databases are \
          unavailable: {why}"
     )))
+}
+
+/// Drops the receipt of a flush, so that no other node continues that, and ends the standstill.
+async fn end(standstill: Standstill<'_>, flush: &Flush) {
+    forget(&standstill, flush.receipt.as_deref()).await;
+    standstill.end().await;
+}
+
+async fn forget(standstill: &Standstill<'_>, receipt: Option<&str>) {
+    if let Some(name) = receipt {
+        standstill.during(standstill.node.plane().driver().forget_flush(name)).await;
+    }
 }
 
 /// Returns whether a repetition would probably fail in the same way.
@@ -232,6 +225,8 @@ struct Removal<'a> {
     standstill: &'a Standstill<'a>,
     plane: &'a Plane,
     flush: &'a Flush,
+    /// The positions of the keys that stay.
+    kept: BTreeSet<u64>,
     removed: u64,
     /// Cluster time up to which a deletion without an answer may take effect.
     doubted_ms: Option<u64>,
@@ -240,7 +235,7 @@ struct Removal<'a> {
 impl Removal<'_> {
     /// Walks until no key is left. Then waits until no deletion can follow, also after a failure.
     async fn run(&mut self) -> Result<(), Failure> {
-        let (mut deadline, mut may_drop) = (Instant::now() + STUCK_MAX, self.flush.kept.is_empty());
+        let (mut deadline, mut may_drop) = (Instant::now() + STUCK_MAX, self.kept.is_empty());
         let result = loop {
             let before = self.removed;
             let walked = self.walk(std::mem::take(&mut may_drop)).await;
@@ -304,7 +299,7 @@ impl Removal<'_> {
         let (mut has_found, mut cursor) = (false, 0);
         loop {
             let mut page = self.plane.walker().scan_of(listing, cursor, IN_FLIGHT_MAX).await?;
-            page.keys.retain(|key| !self.flush.kept.contains(&position_of(key)));
+            page.keys.retain(|key| !self.kept.contains(&position_of(key)));
             has_found |= !page.keys.is_empty();
             // A page may be longer than requested.
             for keys in page.keys.chunks(IN_FLIGHT_MAX) {

@@ -340,6 +340,7 @@ async fn write(
         is_paused,
         vacated: None,
         author: None,
+        held_since: None,
         flush: None,
         ..former.clone()
     };

@@ -110,7 +110,7 @@ impl<'a> Standstill<'a> {
     pub(super) async fn write(&self, change: impl FnOnce(&mut Numbering)) -> Result<bool, String> {
         let (plane, former) = (self.node.plane(), self.numbering());
         let (first_ms, deadline) = (plane.cluster_ms(), Instant::now() + WAIT_MAX);
-        let mut new = former.clone();
+        let mut new = Numbering { held_since: former.standstill_since(), ..former.clone() };
         change(&mut new);
         let (held, proposed_ms) = loop {
             let proposed_ms = plane.cluster_ms();
@@ -135,7 +135,7 @@ impl<'a> Standstill<'a> {
 
     async fn renew(&self) -> bool {
         // The transaction of a flush may use any database.
-        let prolong = |flush: &mut Flush| flush.is_long |= flush.proof.is_none();
+        let prolong = |flush: &mut Flush| flush.is_long |= !flush.awaits_commit;
         self.write(|hold| hold.flush.iter_mut().for_each(prolong)).await == Ok(true)
     }
 
@@ -145,8 +145,8 @@ impl<'a> Standstill<'a> {
     }
 
     /// Commits a flush, which another node completes if this one fails. Returns whether that is confirmed.
-    pub(super) async fn commit(&self, flush: Option<Flush>) -> bool {
-        self.write(|hold| hold.flush = flush).await == Ok(true)
+    pub(super) async fn commit(&self, flush: Flush) -> bool {
+        self.write(|hold| hold.flush = Some(flush)).await == Ok(true)
     }
 
     /// Renews the hold until the work has ended.

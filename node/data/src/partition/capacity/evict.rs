@@ -161,7 +161,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             records.push(record(victim.key.clone(), Effect::Remove));
         }
         if !records.is_empty() {
-            let waiter = Waiter { result: Ok(Outcome::Changed(true)), reply, events };
+            let waiter = Waiter::of(Ok(Outcome::Changed(true)), reply, events);
             self.order_decided(records, now.now_ms, self.next_time_ms(now), Some(waiter));
         }
         Some(evicted)

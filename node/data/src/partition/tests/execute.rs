@@ -139,7 +139,7 @@ impl Runner for Trace {
                 };
                 out += &match self.primary.execute(&self.node, &now, &operation, reply) {
                     Executed::Done(result, reply) => {
-                        format!("answer {}\n", Waiter { result, reply, events: Vec::new() })
+                        format!("answer {}\n", Waiter::of(result, reply, Vec::new()))
                     }
                     Executed::Ordered => String::new(),
                     Executed::Damaged(_, (), reply) => format!("{reply} needs a damaged record\n"),

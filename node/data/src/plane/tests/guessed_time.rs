@@ -20,7 +20,7 @@ async fn guess_dates_no_transaction_pop_or_receipt() {
     let parts = ["one", "other"].map(write).map(Step::One).map(Part::Step);
     let ended = Driver::of(&plane.committer).execute(Work::of(parts.into())).await;
     assert!(matches!(ended, Err(Abort::Failed(Failure::Refused(_)))));
-    let (popped, _) = Blocking::new(&plane.router).pop(write("one"), "lpush".into()).await;
+    let (popped, _) = Blocking::new(&plane.committer).pop(write("one"), "lpush".into()).await;
     assert!(matches!(popped, Err(Failure::Refused(_))), "{popped:?}");
     assert!(asked.is_empty());
     assert!(plane.router.receipts.add_receipt(&mut write("one"), None).is_none());

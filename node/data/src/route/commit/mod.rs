@@ -4,12 +4,13 @@
 //! [`guesses`]. It commits by [`two_phase`] after [`staged`] pages, and in [`parallel`] if it can. It sends
 //! its messages in [`rounds`], leaves [`forgets`] to later ones, and may stay [`unfinished`]. [`counts`]
 //! shows all that. Wide ones on hot keys form a [`crowd`], and pass a [`gate`]. One of a single partition
-//! needs only [`permits`].
+//! needs only [`permits`]. Its [`events`] keep their order.
 
 pub(super) mod committer;
 pub(super) mod contention;
 pub(super) mod counts;
 pub(super) mod crowd;
+mod events;
 mod forgets;
 pub(super) mod gate;
 mod guesses;

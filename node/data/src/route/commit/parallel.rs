@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::committer::Committer;
+use super::events::Gathered;
 use super::ordered::{Fate, Ordered};
 use super::rounds::{WAVE_KEYS, answers, is_settled, settle, settle_all};
 use super::two_phase::{DecisionQuestion, Firsts, Shares, Terms, in_doubt};
@@ -42,10 +43,11 @@ pub fn commit_serially(is_serial: bool) {
 
 impl Committer {
     /// Returns whether a transaction commits in parallel. A single partition needs only one write anyway.
-    pub(super) fn can_vote(&self, shares: &Shares, terms: &Terms<'_>) -> bool {
+    pub(super) fn can_vote(&self, shares: &Shares, terms: &Terms<'_>, event_bytes: u64) -> bool {
         let bytes_max = VOTE_BYTES_MAX.min(self.shared.limits.value_bytes_max / 4);
         (shares.len() > 1 || !terms.messages.is_empty())
             && !(cfg!(debug_assertions) && IS_SERIAL.get())
+            && event_bytes <= bytes_max
             && shares.values().all(|share| share.bytes() <= bytes_max)
     }
 
@@ -58,6 +60,7 @@ impl Committer {
         id: TransactionId,
         mut shares: Shares,
         mut terms: Terms<'_>,
+        mut events: Gathered,
     ) -> Result<Option<Firsts>, Failure> {
         let all = Vec::from_iter(shares.keys().copied());
         // A decider on this node can always be asked, and one with writes stores its decision with them.
@@ -66,12 +69,19 @@ impl Committer {
         };
         let Some((&decider, _)) = shares.iter().min_by_key(rank) else { return Ok(None) };
         let patience = terms.patience.as_ref().map(|(patience, _)| *patience);
-        let Some(awaits) = self.collect_votes(id, (decider, &all), &mut shares, &mut terms).await? else {
-            return Ok(None);
+        let early = events.take_early(terms.events_before);
+        let least = if events.give_to(decider, &mut shares) { Awaits::Decision } else { Awaits::Votes };
+        let awaits = match self.collect_votes(id, (decider, &all), &mut shares, &mut terms).await {
+            Ok(Some(awaits)) => awaits.max(least),
+            Err(doubt @ Failure::Unknown(_)) => {
+                self.shared.abandon_events(early.into_events());
+                return Err(doubt);
+            }
+            denied => return denied.map(|_| None),
         };
         let has_messages = !terms.messages.is_empty() && !planted(Mutation::UnlockBeforeMessages);
-        if let Some(sending) = terms.sending.filter(|_| has_messages) {
-            let begun = self.shared.announce(terms.messages, &terms.places, terms.is_declared);
+        if let Some(sending) = terms.sending.take().filter(|_| has_messages) {
+            let begun = self.announce(&terms, early);
             _ = timeout(ANSWER_TIMEOUT, sending.insert(begun)).await;
         }
         let mut firsts = Firsts::new();

@@ -25,7 +25,7 @@ use super::committer::Committer;
 use super::ordered::{Fate, Ordered};
 use super::parallel::note_firsts;
 use super::rounds::answers;
-use crate::partition::{DataBug, check_share, is_early_denial};
+use crate::partition::{DataBug, SENT_BYTES_MAX, check_share, is_early_denial};
 
 /// Stands for the version of the first written record while a transaction is evaluated; the others follow. No
 /// record has such a version.
@@ -73,6 +73,8 @@ pub(crate) struct Terms<'a> {
     pub(crate) only_reads: bool,
     /// The transaction's messages.
     pub(crate) messages: &'a [Message],
+    /// For each of them, the number of the keyspace events before it.
+    pub(crate) events_before: &'a [usize],
     /// Their place among those of other transactions: see `Request::Announce`.
     pub(crate) places: Vec<(u64, u64)>,
     /// Whether all nodes have the declaration of their channels.
@@ -194,9 +196,10 @@ impl Committer {
     pub(crate) async fn complete(
         self: &Arc<Self>,
         (id, keys): (TransactionId, &KeysByPartition),
-        concluded: Concluded,
+        mut concluded: Concluded,
         mut terms: Terms<'_>,
     ) -> Result<Option<Outcome>, Failure> {
+        let events = self.gather(&mut concluded.events, !terms.messages.is_empty());
         let (mut evaluated, value_bytes_max) =
             (Evaluated::of(concluded, keys), self.shared.limits.value_bytes_max);
         let fits = evaluated.shares.values().try_for_each(|share| check_share(share, value_bytes_max));
@@ -213,13 +216,18 @@ impl Committer {
         }
         self.counters.votes.add(shares.len());
         let readers = terms.only_reads.then(|| Vec::from_iter(shares.keys().copied()));
-        let committed = if self.can_vote(&shares, &terms) {
-            self.commit_in_parallel(id, shares, terms).await
+        let committed = if self.can_vote(&shares, &terms, events.bytes()) {
+            self.commit_in_parallel(id, shares, terms, events).await
         } else if let Some(fate) = terms.fate.take().filter(|_| shares.len() == 1 && self.is_primary(decider))
         {
             let share = shares.remove(&decider).unwrap_or_default();
             self.commit_until_ordered(id, decider, share, terms.time_ms, fate).await
         } else {
+            if shares.get(&decider).map_or(0, Share::bytes) + events.bytes() <= SENT_BYTES_MAX {
+                events.give_to(decider, &mut shares);
+            } else {
+                self.shared.abandon_events(events.into_events());
+            }
             self.commit_serially(id, decider, &shares, terms).await
         };
         if let Some(readers) = readers

@@ -26,7 +26,7 @@ use super::inputs::{Fetched, Mode, of_read, void};
 use super::plain::Outcomes;
 use super::walks::Walks;
 use super::work::{Body, Done, Output, Part, Work};
-use super::workspace::{Abort, REPLAYED, SharedWorkspace, Workspace};
+use super::workspace::{Abort, Published, REPLAYED, SharedWorkspace, Workspace};
 use crate::partition::{check_key_count, is_blind};
 use crate::route::commit::rounds::WAVE_KEYS;
 
@@ -88,9 +88,10 @@ pub(super) fn too_many_rounds() -> Halt {
     beyond_limit(&format!("the script finds its keys in more than {ROUNDS_MAX} steps")).into()
 }
 
-/// Returns the messages of all members.
-pub(super) fn messages_of(results: &Results) -> Vec<Message> {
-    results.iter().flatten().flat_map(|done| &done.messages).map(|(message, _)| message.clone()).collect()
+/// Returns the messages of all members, and the number of the events before each.
+pub(super) fn messages_of(results: &Results) -> (Vec<Message>, Vec<usize>) {
+    let all = results.iter().flatten().flat_map(|done| &done.messages);
+    all.map(|it| (it.message.clone(), it.events_before)).unzip()
 }
 
 impl Attempt<'_> {
@@ -263,11 +264,14 @@ impl Attempt<'_> {
                     done.outcomes.push(self.run_step(step, work.parts.len() == 1, before_wait).await?)
                 }
                 Part::Flush(database) => self.workspace.lock().flush(*database),
-                Part::Message(message) => done.messages.push((message.clone(), true)),
+                Part::Message(message) => {
+                    let events_before = self.workspace.lock().draft.event_count();
+                    done.messages.push(Published { message: message.clone(), is_part: true, events_before });
+                }
                 Part::Body(_) if may_end_before(place) && began.elapsed() > GROUP_TIME_MAX => break,
                 Part::Body(body) => {
                     done.bodies.push(self.run_body(body.as_ref(), before_wait).await?);
-                    done.messages.extend(self.workspace.lock().messages.drain(..).map(|it| (it, false)));
+                    done.messages.append(&mut self.workspace.lock().messages);
                     if may_end_before(place + 1) {
                         self.advance_time();
                     }
@@ -276,7 +280,7 @@ impl Attempt<'_> {
             tokio::task::coop::consume_budget().await;
         }
         self.workspace.lock().check_walks(!done.messages.is_empty())?;
-        work.receipt.iter().try_for_each(|receipt| self.check_delegated(receipt, &done))?;
+        self.prepare_receipt(work, &mut done)?;
         Ok(Some(done))
     }
 
@@ -343,12 +347,7 @@ impl Attempt<'_> {
     }
 
     /// Takes the outcomes out of the results of the last round. Returns their number for each member.
-    pub(super) fn take_outcomes(&self, results: &mut Results, outcomes: &mut Outcomes) -> Vec<usize> {
-        let workspace = self.workspace.lock();
-        if let ([Some(done)], false) = (&mut results[..], workspace.flushed.is_empty()) {
-            let has_value = |key: &&Bytes| workspace.state(key).flatten().is_some();
-            done.written = workspace.written().filter(has_value).cloned().collect();
-        }
+    pub(super) fn take_outcomes(results: &mut Results, outcomes: &mut Outcomes) -> Vec<usize> {
         let counts = results.iter().flatten().map(|done| done.outcomes.len()).collect();
         results.iter_mut().flatten().for_each(|done| outcomes.append(&mut done.outcomes));
         counts
@@ -368,7 +367,7 @@ impl Attempt<'_> {
             done.outcomes.extend(outcomes.by_ref().take(count));
             self.driver.shared().pool.keep_all(done.outcomes.iter_mut().flatten());
             let counted = done.messages.drain(..).zip(receivers.by_ref());
-            done.receivers.extend(counted.filter_map(|((_, is_part), count)| is_part.then_some(count)));
+            done.receivers.extend(counted.filter_map(|(it, count)| it.is_part.then_some(count)));
         }
         results
     }

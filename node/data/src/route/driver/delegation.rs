@@ -16,20 +16,20 @@ use caskade_base::id::{NodeId, Partition};
 use caskade_cluster::net::{Class, wire};
 use caskade_engine::slots::partition_of;
 use caskade_kv::{
-    Action, Answer, Effect, Failure, Once, Operation, Outcome, Purpose, Step, Transaction, TransactionId,
+    Action, Answer, Failure, Once, Operation, Outcome, Purpose, Step, Transaction, TransactionId,
 };
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::attempt::{Attempt, Results};
+use super::attempt::Attempt;
 use super::handle::Driver;
 use super::work::{Done, Part, Work};
 use super::workspace::Abort;
 use crate::message::{self, Request};
-use crate::partition::{DataBug, bars_request, receipt_of};
+use crate::partition::{DataBug, bars_request};
 use crate::route::commit::committer::Committer;
 use crate::route::commit::gate::{gate_name, guard_of};
-use crate::route::commit::two_phase::{UNNUMBERED, in_doubt};
+use crate::route::commit::two_phase::in_doubt;
 use crate::route::forward::lanes::Lane;
 use crate::route::forward::router::{Attempt as Try, read_answer};
 use crate::route::way::{Placement as _, Primaries as _};
@@ -166,16 +166,5 @@ impl Attempt<'_> {
             && receipt.until_ms >= shared.time.now_ms()
             && !bars_request(self.workspace.lock().stored(&receipt.key), receipt);
         if may_run && bytes as u64 <= DELEGATED_BYTES_MAX { Ok(()) } else { Err(Failure::long()) }
-    }
-
-    /// Returns the writes of the receipts of the delegated members with these results.
-    pub(super) fn receipts(&self, results: &Results) -> Vec<(Bytes, Effect)> {
-        let members = self.group.members.iter().zip(results);
-        let delegated = members.filter_map(|(it, done)| it.work.receipt.as_deref().zip(done.as_ref()));
-        Vec::from_iter(delegated.map(|(receipt, done)| {
-            let mut outcome = Outcome::Transaction(Some(done.outcomes.clone()));
-            outcome.renumber(&|version| if version < UNNUMBERED { version } else { 0 });
-            (receipt.key.clone(), receipt_of(receipt, outcome, self.driver.shared().limits.value_bytes_max))
-        }))
     }
 }

@@ -135,7 +135,7 @@ impl Attempt<'_> {
     async fn commit(&mut self, mut hold: Hold, mut results: Results) -> Result<Results, Halt> {
         let mut receipts: Vec<(Bytes, Effect)> = self.receipts(&results);
         let mut outcomes = Vec::new();
-        let counts = self.take_outcomes(&mut results, &mut outcomes);
+        let counts = Self::take_outcomes(&mut results, &mut outcomes);
         let mut draft = self.workspace.lock().take_draft();
         let originals = draft.originals.take().unwrap_or_default();
         let (mut effects, events) = draft.into_effects();
@@ -154,7 +154,7 @@ impl Attempt<'_> {
             held(hold.stage(plan, &mut effects).await)?;
         }
         effects.append(&mut receipts);
-        let messages = messages_of(&results);
+        let (messages, events_before) = messages_of(&results);
         let shared = Arc::clone(&hold.committer.shared);
         let open = (!messages.is_empty() && !effects.is_empty())
             .then(|| shared.notifications.gaps.publishers.open_commit());
@@ -164,6 +164,7 @@ impl Attempt<'_> {
             remembers,
             only_reads,
             messages: &messages,
+            events_before: &events_before,
             is_declared,
             sending: Some(&mut sending),
             ..Terms::default()

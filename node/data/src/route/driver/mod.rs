@@ -4,7 +4,8 @@
 //! An [`attempt`] evaluates the parts in a [`workspace`]. That takes keys, [`pages`] and answers of other
 //! nodes from its [`inputs`], which reach the cluster through the driver's [`handle`]. An attempt runs
 //! [`locked`], after [`locking`] its keys. Lua and RESP stay outside: they are behind the trait [`Body`].
-//! Pieces on hot keys move to one node by [`delegation`]. Commands on all keys are [`walks`].
+//! Pieces on hot keys move to one node by [`delegation`]. Commands on all keys are [`walks`]. Pops and
+//! flushes commit with [`receipts`].
 
 mod attempt;
 mod delegation;
@@ -16,6 +17,7 @@ mod locked;
 mod locking;
 mod pages;
 mod plain;
+mod receipts;
 mod reserving;
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use caskade_kv::{ActionError, Outcome, Stamped, Step};
 use futures::future::BoxFuture;
 use smallvec::SmallVec;
 
-use super::workspace::{Abort, SharedWorkspace};
+use super::workspace::{Abort, Published, SharedWorkspace};
 use crate::route::commit::ordered::Ordered;
 use crate::route::presence::Presence;
 
@@ -44,7 +44,7 @@ pub enum Part {
     /// Code.
     Body(Arc<dyn Body>),
     /// Empties a stored database, or all, for the following parts. The caller stops all other clients,
-    /// and after the commit removes all its keys that are not in [`Done::written`].
+    /// and after the commit removes all its keys that are not in [`Done::kept`].
     Flush(Option<u16>),
     /// A message that leaves with the commit.
     Message(Message),
@@ -87,7 +87,7 @@ pub struct Work {
     pub arrival: caskade_base::pool::Arrival,
     /// Whether all other clients are stopped while it runs.
     pub has_standstill: AtomicBool,
-    /// Its receipt, if it is the piece of another node.
+    /// Its receipt, if it is the piece of another node, a blocking pop, or has a flush.
     pub receipt: Option<Box<caskade_kv::Once>>,
 }
 
@@ -119,7 +119,11 @@ impl Work {
 
     /// Returns whether it can share its records with other work.
     pub(super) fn can_share(&self) -> bool {
-        !self.shows_versions && !self.parts.iter().any(|part| matches!(part, Part::Flush(_)))
+        !self.shows_versions && !self.has_flush()
+    }
+
+    pub(super) fn has_flush(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, Part::Flush(_)))
     }
 
     /// Returns the bytes of the keys and values of its steps.
@@ -137,10 +141,10 @@ pub struct Done {
     pub bodies: Vec<Output>,
     /// The number of the receivers of each [`Part::Message`].
     pub receivers: Vec<u64>,
-    /// Of a transaction with a [`Part::Flush`]: the keys to which it has given a value.
-    pub written: Vec<Bytes>,
-    /// All its messages, and whether each is a part.
-    pub(in crate::route) messages: Vec<(Message, bool)>,
+    /// Of a transaction with a [`Part::Flush`]: the positions of the keys to which it has given a value.
+    pub kept: Vec<u64>,
+    /// All its messages.
+    pub(in crate::route) messages: Vec<Published>,
     /// Set if the commit is only ordered. The results count once it is published.
     pub(in crate::route) ordered: Option<Ordered>,
 }

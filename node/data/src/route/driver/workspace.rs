@@ -59,7 +59,7 @@ pub struct Workspace {
     /// Of a run at once: the steps that a primary has to repeat.
     pub(super) replay: Option<Vec<Step>>,
     /// The messages of the present body.
-    pub(super) messages: Vec<Message>,
+    pub(super) messages: Vec<Published>,
     pub(super) aborted: Option<Abort>,
     pub(super) has_calls: bool,
     /// Whether a step that may write was evaluated, in any run.
@@ -82,6 +82,15 @@ pub struct Workspace {
     pub(super) prepaid_bytes: u64,
     /// Cost of those steps of the present run that exceed [`TASK_COST`].
     long_cost: u64,
+}
+
+/// A message of a transaction.
+pub(in crate::route) struct Published {
+    pub(super) message: Message,
+    /// Whether it is a part of its own, and not from a script.
+    pub(super) is_part: bool,
+    /// Number of the keyspace events of its group that precede it.
+    pub(super) events_before: usize,
 }
 
 impl Workspace {
@@ -364,7 +373,7 @@ impl Workspace {
     /// Adds a message that leaves after the commit.
     pub fn publish(&mut self, message: Message) {
         self.effects += 1;
-        self.messages.push(message);
+        self.messages.push(Published { message, is_part: false, events_before: self.draft.event_count() });
     }
 
     /// Returns the number of the writing steps and messages of the present run.

@@ -453,6 +453,7 @@ impl Router {
         let primary = self.shared.view.load().primaries[usize::from(partition)];
         match primary {
             None => Attempt::Again,
+            Some(_) if self.shared.is_own_straggler(operation) => Attempt::Again,
             Some(node) if node == self.shared.node => {
                 let (sender, answer) = AnswerSender::new();
                 let executed = match self.parked.execute_in_turn(partition, operation, Reply::Local(sender)) {

@@ -23,6 +23,7 @@ use super::command::Command;
 use super::context::{Context, Handled, Later, Reply};
 use super::errors::unknown_command;
 use crate::access::{Asked, Session};
+use crate::bugs::FrontEndBug;
 use crate::clients::blocked::{Blocked, OwnBlocked, Unblock};
 use crate::connection::order::of_only_step;
 use crate::databases::Selected;
@@ -35,6 +36,9 @@ use crate::resp::state::ServerState;
 const CLAIM_PAUSE_MS_MAX: u64 = 1_000;
 /// Shortest pause after a look that has found no entry to claim.
 const CLAIM_PAUSE_MS_MIN: u64 = 20;
+
+/// Keys, and the versions that they must still have.
+type Watched = Vec<(Bytes, u64)>;
 
 /// Runs a pure command that may wait.
 pub(super) fn run(context: &mut Context<'_>, args: Args<'_>) -> Handled {
@@ -130,7 +134,7 @@ impl Task {
         self.database.enter_unpaused(&mut self.user, &server.plane, self.call.writes).await?;
         self.follow_database()?;
         if let Some(call) = self.plan.last_ids(&self.call) {
-            match self.submit(blocking, call).await {
+            match self.submit(blocking, call, Watched::new()).await {
                 Ok(Outcome::Reply(caskade_kv::Reply::Array(ids))) => self.plan.fix_ids(&mut self.call, &ids),
                 other => return Ok(Ended::Answered(other)),
             }
@@ -213,7 +217,7 @@ impl Task {
             return std::future::pending().await;
         };
         loop {
-            let left_ms = match self.submit(blocking, look.clone()).await {
+            let left_ms = match self.submit(blocking, look.clone(), Watched::new()).await {
                 Ok(Outcome::Reply(caskade_kv::Reply::Integer(0))) => return,
                 Ok(Outcome::Reply(caskade_kv::Reply::Integer(left_ms))) => left_ms.unsigned_abs(),
                 // An entry that is delivered from now on becomes idle no sooner.
@@ -240,38 +244,42 @@ impl Task {
                     }
                 }
             }
-            return self.execute(blocking, self.call.clone()).await;
+            return self.execute(blocking, self.call.clone(), Watched::new()).await;
         }
-        let mut keys = keys;
         loop {
-            let at = match self.first_filled(keys, is_first).await {
-                Ok(at) => at?,
+            let (key, passed) = match self.first_filled(keys, is_first).await {
+                Ok(found) => found?,
                 Err(failure) => return Some(Ended::Answered(Err(failure))),
             };
-            if let Some(ended) = self.execute(blocking, self.plan.only(&self.call, &keys[at])).await {
+            let watched = if FrontEndBug::PopPassesFilledKey.is_planted() { Vec::new() } else { passed };
+            if let Some(ended) = self.execute(blocking, self.plan.only(&self.call, key), watched).await {
                 return Some(ended);
             }
-            keys = &keys[at + 1..];
         }
     }
 
-    /// Returns the place of the first key that may have an element. Reads lock nothing, so the keys before it
-    /// are read again: one transaction may have filled both.
-    async fn first_filled(&self, keys: &[Bytes], is_first: bool) -> Result<Option<usize>, Failure> {
-        let mut found = None;
-        'again: loop {
-            let before = keys.iter().take(found.unwrap_or(keys.len()));
-            let tickets = Vec::from_iter(before.map(|key| self.server.plane.submit(inspect(key))));
-            for (at, ticket) in tickets.into_iter().enumerate() {
-                if let Outcome::Meta(Some(meta)) = ticket.wait().await?
-                    && (is_first || self.plan.wanted.may_be_in(Some(meta.user_flags)))
+    /// Returns the first key that may have an element, and the versions of the keys before it. Its pop
+    /// watches these, so that it acts at one moment.
+    async fn first_filled<'k>(
+        &self,
+        keys: &'k [Bytes],
+        is_first: bool,
+    ) -> Result<Option<(&'k Bytes, Watched)>, Failure> {
+        let tickets = Vec::from_iter(keys.iter().map(|key| self.server.plane.submit(inspect(key))));
+        let mut passed = Watched::new();
+        for (key, ticket) in keys.iter().zip(tickets) {
+            let version = match ticket.wait().await? {
+                Outcome::Meta(Some(meta))
+                    if is_first || self.plan.wanted.may_be_in(Some(meta.user_flags)) =>
                 {
-                    found = Some(at);
-                    continue 'again;
+                    return Ok(Some((key, passed)));
                 }
-            }
-            return Ok(found);
+                Outcome::Meta(Some(meta)) => meta.version,
+                _ => 0,
+            };
+            passed.push((key.clone(), version));
         }
+        Ok(None)
     }
 
     /// Returns whether a try has an effect that cannot be taken back.
@@ -279,13 +287,18 @@ impl Task {
         self.call.writes && !(self.plan.undo.is_some() && self.server.return_elements)
     }
 
-    /// Executes a call, unless the client may get nothing any more. Returns `None` if it finds nothing.
-    async fn execute(&self, blocking: &Blocking, call: Call) -> Option<Ended> {
+    /// Executes a call, unless the client may get nothing any more. Returns `None` if it finds nothing, or a
+    /// watched key has changed.
+    async fn execute(&self, blocking: &Blocking, call: Call, watched: Watched) -> Option<Ended> {
         if let Some(ended) = self.obstacle() {
             return Some(ended);
         }
-        let answer = self.submit(blocking, call).await;
-        if matches!(answer, Ok(Outcome::Reply(caskade_kv::Reply::Null | caskade_kv::Reply::NullArray))) {
+        let answer = self.submit(blocking, call, watched).await;
+        if matches!(
+            answer,
+            Ok(Outcome::Reply(caskade_kv::Reply::Null | caskade_kv::Reply::NullArray)
+                | Outcome::Transaction(None))
+        ) {
             return None;
         }
         let mut delivery = self.blocked.delivery.lock();
@@ -306,9 +319,10 @@ impl Task {
         self.asker.check(&self.server).err().map(Ended::Refused)
     }
 
-    async fn submit(&self, blocking: &Blocking, call: Call) -> Answer {
+    async fn submit(&self, blocking: &Blocking, call: Call, watched: Watched) -> Answer {
         let key = call.keys().next().cloned().unwrap_or_default();
-        let operation = Operation { key, action: Action::Transaction(Transaction::of(call.into())) };
+        let transaction = Transaction { watched, steps: vec![call.into()] };
+        let operation = Operation { key, action: Action::Transaction(transaction) };
         let Some(undo) = self.plan.undo.filter(|_| self.server.return_elements) else {
             return of_only_step(self.server.plane.submit(operation).wait().await);
         };

@@ -1,20 +1,16 @@
 //! Executes the transactions that need a standstill: those with a flush, and those with walks (rule R37).
 //!
-//! Invariant (rule R34): before a transaction with a flush commits, the hold names that flush, and a key that
-//! shows whether the commit has happened. So another node can complete or drop the flush. To learn these
-//! keys, the transaction first runs without a commit.
+//! Invariant (rule R34): before a transaction with a flush commits, the hold names that flush, and the
+//! receipt that the commit writes. So another node can complete or drop the flush.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use caskade_base::databases::{Flush, Numbering, Proof};
-use caskade_data::{Abort, Body, Done, Execution, Output, Part, SharedWorkspace, Stopper, Work, Workspace};
-use caskade_engine::replicated::position_of;
+use caskade_base::databases::{Flush, Numbering};
+use caskade_data::{Abort, Body, Done, Execution, Output, Part, SharedWorkspace, Stopper, Work};
 use caskade_kv::Failure;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 
 use super::collected::Flushed;
 use crate::bugs::FrontEndBug;
@@ -23,12 +19,6 @@ use crate::databases::standstill::Standstill;
 use crate::node::Node;
 use crate::resp::reply::Refusal;
 use crate::resp::state::ServerState;
-
-/// Upper bound of the runs of a transaction with a flush. Each further one has written other keys.
-const RUNS_MAX: usize = 4;
-/// The reason for which a run ends without a commit, if the hold does not describe it.
-const UNANNOUNCED: &[u8] =
-    b"ERR a transaction with a flush must write the same keys in each run; nothing was executed";
 
 /// Stops the other clients for a command whose stored keys follow this numbering.
 pub(super) struct ClientStopper {
@@ -57,64 +47,33 @@ async fn begin<'a>(node: &'a dyn Node, numbering: &Numbering) -> Result<Standsti
     Err(Failure::Refused("the databases have just changed; nothing was done; retry".into()))
 }
 
-/// The last part of a transaction with a flush. It aborts a run that the hold does not describe.
-struct Announcer {
-    stored: Option<BTreeSet<u16>>,
+/// The last part of a transaction with a flush. It aborts one that another node may have found uncommitted.
+struct Deadline {
     /// Cluster time up to which the hold lasts.
     until_ms: Arc<AtomicU64>,
-    /// The flush of the newest run, without the former version of its proof.
-    announced: Mutex<Option<Flush>>,
-    /// Whether the hold has it.
-    is_committed: AtomicBool,
 }
 
-impl Announcer {
-    fn check(&self, workspace: &mut Workspace) {
-        if workspace.written().next().is_none() || FrontEndBug::FlushFollowsItsTransaction.is_planted() {
-            return;
-        }
-        if workspace.now_ms() > self.until_ms.load(Ordering::Relaxed) {
-            let text = "this node could not keep the other clients stopped; nothing was done; retry";
-            return workspace.abort(Failure::Refused(text.into()).into());
-        }
-        let has_value = |key: &&Bytes| workspace.state(key).flatten().is_some();
-        let kept = workspace.written().filter(has_value).map(|key| position_of(key)).collect();
-        let flush =
-            Flush { stored: self.stored.clone(), kept, proof: proof_of(workspace), ..Flush::default() };
-        let key_of = |flush: &Flush| flush.proof.as_ref().map(|proof| proof.key.clone());
-        let mut announced = self.announced.lock();
-        let is_same =
-            announced.as_ref().is_some_and(|it| it.kept == flush.kept && key_of(it) == key_of(&flush));
-        if is_same && self.is_committed.load(Ordering::Relaxed) {
-            return;
-        }
-        // A run with wrong guesses is followed by another one, which may fit the hold again.
-        if !self.is_committed.load(Ordering::Relaxed) {
-            *announced = Some(flush);
-        }
-        workspace.abort(Abort::Reply(Bytes::from_static(UNANNOUNCED)));
-    }
-}
-
-/// Returns the written key that lives longest, or else a removed one that the flush would leave.
-fn proof_of(workspace: &Workspace) -> Option<Proof> {
-    let lives = workspace.written().filter_map(|key| {
-        let expiry_ms = workspace.state(key).flatten()?.expiry_ms;
-        Some((if expiry_ms == 0 { u64::MAX } else { workspace.due_ms(expiry_ms) }, key))
-    });
-    let removed = || workspace.written().find(|key| workspace.stored(key).is_some()).map(|key| (0, key));
-    let (lives_until_ms, key) = lives.max_by_key(|(until_ms, _)| *until_ms).or_else(removed)?;
-    Some(Proof { key: key.to_vec(), former_version: 0, lives_until_ms })
-}
-
-impl Body for Announcer {
+impl Body for Deadline {
     fn keys(&self) -> &[Bytes] {
         &[]
     }
 
     fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Output> {
-        self.check(&mut workspace.lock());
+        let mut workspace = workspace.lock();
+        if workspace.written().next().is_some() && workspace.now_ms() > self.until_ms.load(Ordering::Relaxed)
+        {
+            let text = "this node could not keep the other clients stopped; nothing was done; retry";
+            workspace.abort(Failure::Refused(text.into()).into());
+        }
         Box::pin(std::future::ready(Box::new(()) as Output))
+    }
+}
+
+fn may_write(part: &Part) -> bool {
+    match part {
+        Part::Step(step) => step.writes(),
+        Part::Body(_) => true,
+        Part::Flush(_) | Part::Message(_) => false,
     }
 }
 
@@ -127,12 +86,13 @@ pub(super) async fn execute_with_flush(
 ) -> Result<Option<Done>, Refusal> {
     let flushes =
         work.parts.iter().filter_map(|it| if let Part::Flush(stored) = it { Some(*stored) } else { None });
-    let stored: Option<BTreeSet<u16>> = flushes.collect();
     let standstill = begin(server.node.as_ref(), numbering).await?;
-    let executed = announce_and_execute(server, &standstill, &work, stored.clone()).await;
-    match &executed {
+    let receipt = standstill.numbering().author.filter(|_| work.parts.iter().any(may_write));
+    let flush = Flush { stored: flushes.collect(), receipt, ..Flush::default() };
+    let mut executed = announce_and_execute(server, &standstill, work, &flush).await;
+    match &mut executed {
         Ok(Some(done)) => {
-            let result = flush::conclude(standstill, stored, &done.written).await;
+            let result = flush::conclude(standstill, flush, std::mem::take(&mut done.kept)).await;
             flushed.get_or_init(|| result.map(drop).map_err(|failure| Refusal::of_write(&failure)));
         }
         Err(Abort::Failed(Failure::Unknown(_))) => flush::resume(standstill).await,
@@ -144,33 +104,14 @@ pub(super) async fn execute_with_flush(
 async fn announce_and_execute(
     server: &ServerState,
     standstill: &Standstill<'_>,
-    work: &Work,
-    stored: Option<BTreeSet<u16>>,
+    mut work: Work,
+    flush: &Flush,
 ) -> Result<Option<Done>, Abort> {
-    let unannounced = Abort::Reply(Bytes::from_static(UNANNOUNCED));
-    let until_ms = standstill.limit();
-    let announcer =
-        Arc::new(Announcer { stored, until_ms, announced: None.into(), is_committed: false.into() });
-    for _ in 0..RUNS_MAX {
-        let last = Part::Body(Arc::<Announcer>::clone(&announcer));
-        let run = Work {
-            watched: work.watched.clone(),
-            absences: work.absences.clone(),
-            shows_versions: work.shows_versions,
-            presence: work.presence.clone(),
-            has_standstill: true.into(),
-            ..Work::of(work.parts.iter().cloned().chain([last]).collect())
-        };
-        match standstill.during(server.driver.execute(run)).await {
-            Err(abort) if abort == unannounced => {}
-            executed => return executed,
-        }
-        let announced = announcer.announced.lock().clone();
-        if !announcer.is_committed.fetch_not(Ordering::Relaxed)
-            && let Some(flush) = announced
-        {
-            flush::announce(standstill, flush).await?;
-        }
+    if flush.receipt.is_some() && !FrontEndBug::FlushFollowsItsTransaction.is_planted() {
+        flush::announce(standstill, flush).await?;
     }
-    Err(unannounced)
+    work.receipt = flush.receipt.as_deref().map(|name| server.driver.receipt_of_flush(name));
+    work.has_standstill = true.into();
+    work.parts.push(Part::Body(Arc::new(Deadline { until_ms: standstill.limit() })));
+    standstill.during(server.driver.execute(work)).await
 }

@@ -1,4 +1,6 @@
-//! Scenes about the commands on all keys within a transaction (rules R34 and R37).
+//! Scenes about the commands on several keys or on all, which act at one moment (rules R14, R34 and R37).
+
+use std::time::Duration;
 
 use caskade_base::databases::Numbering;
 use caskade_base::documents::DocumentName;
@@ -29,26 +31,25 @@ pub(super) async fn clients_of_all_nodes_take_the_last_seat(
     demand(seats == Reply::Int(1), || format!("{seats:?} seats are taken"))
 }
 
+fn has_flush(cluster: &SceneCluster) -> bool {
+    let state = cluster.world().log.state();
+    state.documents.get(&DocumentName::DATABASES).is_some_and(|it| Numbering::read(it).flush.is_some())
+}
+
 pub(super) async fn node_dies_within_a_transaction_with_a_flush(
     rng: &mut StdRng,
     traces: &Traces,
 ) -> Result<(), String> {
-    for has_committed in [true, false] {
+    for (has_committed, more) in [(true, 0), (false, 0), (true, 11_000)] {
         let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
         let (key, [primary, follower]) = cluster.key_beside_coordinator();
         let asked = cluster.coordinator();
         cluster.ask(asked, "MSET old1 1 old2 1 old3 1").await?;
-        let _client = cluster.send(follower, &format!("MULTI; FLUSHDB; SET {key} new; EXEC"))?;
-        let is_named = || {
-            let state = cluster.world().log.state();
-            state
-                .documents
-                .get(&DocumentName::DATABASES)
-                .is_some_and(|it| Numbering::read(it).flush.is_some())
-        };
+        let pairs = String::from_iter((0..more).map(|number| format!(" {{{key}}}{number} new")));
+        let _client = cluster.send(follower, &format!("MULTI; FLUSHDB; MSET {key} new{pairs}; EXEC"))?;
         if has_committed {
             // The primary then publishes the write before the node of the client learns of that.
-            let delay = std::time::Duration::from_millis(50);
+            let delay = Duration::from_millis(50);
             let [from, to] = [primary, follower].map(|node| cluster.id(node));
             cluster.world().network.delay_link(from, to, delay);
             let read = Operation { key: key.clone().into(), action: Action::Read };
@@ -57,12 +58,62 @@ pub(super) async fn node_dies_within_a_transaction_with_a_flush(
                 sleep_ms(1).await;
             }
         } else {
-            cluster.until("the hold names the flush", is_named).await?;
+            cluster.until("the hold names the flush", || has_flush(&cluster)).await?;
         }
         cluster.apply(&[Fault::Kill(follower)]);
         sleep_ms(10_000).await;
         let keys = cluster.ask(asked, "DBSIZE").await?;
-        demand(keys == Reply::Int(if has_committed { 1 } else { 3 }), || format!("{keys:?} keys are left"))?;
+        demand(keys == Reply::Int(if has_committed { 1 + more } else { 3 }), || {
+            format!("{keys:?} keys are left")
+        })?;
+    }
+    Ok(())
+}
+
+/// The author of the flush dies between its steps, so that the flush lasts until another node completes it.
+pub(super) async fn command_of_an_absent_node_arrives_during_a_flush(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let mut settings = Settings::default();
+    settings.request_timeout_ms = 60_000;
+    let cluster = SceneCluster::form(rng, traces, 5, settings).await?;
+    let (key, copies) = cluster.key_beside_coordinator();
+    let asked = cluster.coordinator();
+    let others = Vec::from_iter((0..5).filter(|node| *node != asked && !copies.contains(node)));
+    let [absent, author] = others[..] else { return Err(format!("the other nodes are {others:?}")) };
+    cluster.ask(asked, &format!("SET {key} 1")).await?;
+    let links = || (0..5).filter(|node| *node != absent).flat_map(|node| [(absent, node), (node, absent)]);
+    links().for_each(|(from, to)| cluster.apply(&[Fault::Block(from, to)]));
+    let mut straggler = cluster.send(absent, &format!("GET {key}"))?;
+    cluster.until_served_without(absent).await?;
+    let _client = cluster.send(author, "FLUSHDB")?;
+    cluster.until("the hold names the flush", || has_flush(&cluster)).await?;
+    cluster.apply(&[Fault::Kill(author)]);
+    links().for_each(|(from, to)| cluster.apply(&[Fault::Open(from, to)]));
+    let read = straggler.read().await;
+    demand(read != Some(Reply::text("1")), || format!("a read during a flush gets {read:?}"))
+}
+
+pub(super) async fn transaction_fills_both_keys_of_a_slow_pop(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+    let (low, [primary, follower]) = cluster.key_beside_coordinator();
+    let entry = cluster.coordinator();
+    let mut keys = (0..).map(|number| format!("high{number}"));
+    let high = keys.find(|key| cluster.site.copies_of(key).1 == [follower, primary]).unwrap_or_default();
+    let [from, to] = [entry, primary].map(|node| cluster.id(node));
+    cluster.world().network.delay_link(from, to, Duration::from_millis(40));
+    for after_ms in (0..200).step_by(10) {
+        cluster.ask(primary, &format!("DEL {high} {low}; LPUSH {low} old")).await?;
+        let mut worker = cluster.send(entry, &format!("BLPOP {high} {low} 0"))?;
+        sleep_ms(after_ms).await;
+        cluster.ask(primary, &format!("MULTI; LPUSH {high} urgent; LPUSH {low} new; EXEC")).await?;
+        let popped = format!("{:?}", worker.read().await);
+        demand(popped.contains("old") || popped.contains("urgent"), || format!("the worker gets {popped}"))?;
+        sleep_ms(500).await;
     }
     Ok(())
 }

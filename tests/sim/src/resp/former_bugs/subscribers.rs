@@ -218,6 +218,75 @@ pub(super) async fn event_takes_a_slower_link_than_that_of_the_next_write(
     demand(event.contains(&format!(":{first}")), || format!("the first event is {event}"))
 }
 
+/// Returns a cluster with events and its nodes as [`form`] does, and a key of each. The broker follows none.
+async fn form_with_events(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(SceneCluster, [usize; 3], [String; 3]), String> {
+    let mut settings = Settings::default();
+    settings.notify_keyspace_events = events_of_strings();
+    let (cluster, nodes) = form(rng, traces, settings).await?;
+    let keys = [0, 1, 2].map(|place| {
+        let copies = [nodes[place], nodes[if place == 1 { 2 } else { 1 }]];
+        let mut keys = (0..).map(|number| format!("key{number}"));
+        keys.find(|key| cluster.site.copies_of(key).1 == copies).unwrap_or_default()
+    });
+    Ok((cluster, nodes, keys))
+}
+
+/// Checks the channels of the next messages of a subscriber of patterns, without the prefix of events.
+async fn demand_channels(subscriber: &mut Wire, expected: &[&str]) -> Result<(), String> {
+    for channel in expected {
+        let message = format!("{:?}", subscriber.read().await);
+        demand(message.contains(&format!(":{channel}\"")), || {
+            format!("{message} is not of {channel}, in {expected:?}")
+        })?;
+    }
+    Ok(())
+}
+
+pub(super) async fn transactions_write_keys_of_all_nodes(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, nodes, [a, b, c]) = form_with_events(rng, traces).await?;
+    let mut subscriber = subscribe(&cluster, nodes[0], "PSUBSCRIBE __keyspace*").await?;
+    // The largest value commits serially.
+    for value in ["1".to_owned(), "v".repeat(1_100_000)] {
+        for node in nodes {
+            let writes = format!("SET {c} {value}; SET {a} 1; SET {b} 1; SET {a} 2; SET {c} 2");
+            let writes = format!("{writes}; APPEND {c} {value}");
+            for commands in [format!("MULTI; {writes}; EXEC"), writes] {
+                cluster.ask(node, &commands).await?;
+                demand_channels(&mut subscriber, &[&c, &a, &b, &a, &c, &c]).await?;
+            }
+        }
+    }
+    for node in nodes {
+        let commands = format!("SET {b} 1; PUBLISH __keyspace:own 1; SET {a} 1; SET {b} 2");
+        let replies = cluster.ask(node, &format!("MULTI; {commands}; EXEC")).await?;
+        let has_count = matches!(&replies, Reply::List(all) if all.get(1) == Some(&Reply::Int(1)));
+        demand(has_count, || format!("EXEC gets {replies:?}"))?;
+        demand_channels(&mut subscriber, &[&b, "own", &a, &b]).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn transaction_follows_a_write_whose_event_is_slow(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, [broker, slow, quick], [_, of_slow, of_quick]) = form_with_events(rng, traces).await?;
+    let mut subscriber = subscribe(&cluster, broker, "PSUBSCRIBE __keyspace*").await?;
+    cluster.world().nodes.iter().for_each(|node| node.speed.fix(Duration::from_millis(1)));
+    let [from, to] = [slow, broker].map(|node| cluster.id(node));
+    cluster.world().network.delay_link(from, to, 20 * ONE_WAY);
+    let _first = cluster.send(slow, &format!("SET {of_slow} 1"))?;
+    sleep_ms(20).await;
+    cluster.ask(quick, &format!("MSET {of_quick} 1 {of_slow} 2")).await?;
+    demand_channels(&mut subscriber, &[&of_slow, &of_quick, &of_slow]).await
+}
+
 /// Repeats a command until it is acknowledged, because the log loses some of its answers.
 async fn insist(cluster: &SceneCluster, node: usize, command: &str) -> Result<(), String> {
     for _ in 0..8 {
