@@ -184,7 +184,7 @@ fn node_that_restarts_without_free_memory_catches_up() {
         cluster.node_mut(returning)?.set_variable("CASKADE_MEMORY_LIMIT", Some("1M"));
         cluster.node_mut(returning)?.restart().await?;
         let is_reported = async || {
-            let nodes: String = client.ask(&mut cmd("CASK.NODES")).await?;
+            let nodes: String = client.ask(&cmd("CASK.NODES")).await?;
             ensure!(nodes.contains(r#""memory_limit_bytes":1048576"#), "{nodes}");
             Ok(())
         };

@@ -107,5 +107,7 @@ caskade_engine::planted_bugs! {
         SharesSendEvents,
         /// R36: a partition votes while its earlier keyspace events are on their way to the broker.
         VoteOvertakesEvents,
+        /// R21: the confirmation of a pop is written before the share with its receipt, which then undoes it.
+        ConfirmOvertakesPop,
     }
 }

@@ -9,9 +9,9 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use caskade_base::id::Partition;
 use caskade_base::mutation::{Mutation, planted};
-use caskade_engine::slots::{all_partitions, is_reserved, reserved_key};
+use caskade_engine::slots::{all_partitions, is_reserved, partition_of, reserved_key};
 use caskade_engine::spaces::is_internal;
-use caskade_kv::{Share, TransactionId};
+use caskade_kv::{Once, Share, TransactionId};
 use serde::{Deserialize, Serialize};
 
 use super::need::KeptRoom;
@@ -32,6 +32,17 @@ pub(crate) fn journal_key(partition: Partition) -> Bytes {
         LazyLock::new(|| all_partitions().map(|partition| reserved_key(partition, JOURNAL_NAME)).collect());
     let known = KEYS.get(usize::from(partition));
     known.map_or_else(|| reserved_key(partition, JOURNAL_NAME).into(), |key| Bytes::from_static(key))
+}
+
+/// Returns the name of a partition's gate. A reserved key cannot be locked, so it only lends its tag. A
+/// client that uses this name just waits longer.
+pub(crate) fn gate_name(partition: Partition) -> Bytes {
+    [b"gate", &reserved_key(partition, "")[..]].concat().into()
+}
+
+/// Returns the name whose lock covers a receipt, which cannot be locked itself.
+pub(crate) fn guard_of(receipt: &Once) -> Bytes {
+    [&gate_name(partition_of(&receipt.key))[..], &receipt.key[..]].concat().into()
 }
 
 /// Returns whether a key is that of a journal.

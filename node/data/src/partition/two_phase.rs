@@ -17,12 +17,13 @@ use caskade_engine::Record;
 use caskade_engine::replicated::Urgency;
 use caskade_engine::spaces::is_internal;
 use caskade_kv::{
-    Action, Effect, Failure, Operation, Outcome, Share, Transaction, TransactionId, TwoPhase, beyond_limit,
-    is_head, sized,
+    Action, Effect, Failure, Operation, Outcome, Purpose, Share, Transaction, TransactionId, TwoPhase,
+    beyond_limit, is_head, sized,
 };
 
+use super::DataBug;
 use super::execute::{Decided, Stopped, Waiter, record, unconfirmed};
-use super::locks::{Held, Stage, UNFINISHED_MS, journal_key};
+use super::locks::{Held, Stage, UNFINISHED_MS, guard_of, journal_key};
 use super::pending::Records;
 use super::primary::{Phase, Primary};
 use super::surroundings::{Conditions, Surroundings, Unknown};
@@ -89,7 +90,12 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let blocked = match &operation.action {
             Action::Transaction(transaction) => self.locks.blocks(None, transaction.keys(), writes),
             Action::Once(once) => {
-                self.locks.blocks(None, once.transaction().into_iter().flat_map(Transaction::keys), true)
+                // A share that is not applied yet may have the receipt of a pop.
+                let is_of_pop = !matches!(once.purpose, Purpose::Execute { undo: None, .. })
+                    && !DataBug::ConfirmOvertakesPop.is_planted();
+                let guard = (is_of_pop && !self.locks.is_idle()).then(|| guard_of(once));
+                let keys = once.transaction().into_iter().flat_map(Transaction::keys);
+                self.locks.blocks(None, keys.chain(&guard), true)
             }
             _ => self.locks.blocks(None, [&operation.key].into_iter(), writes),
         };

@@ -147,10 +147,6 @@ impl Blocking {
                 false => router.send_to_primary(operation).wait().await,
             };
             match &answer {
-                Err(Failure::Unknown(_)) if spans_partitions => {
-                    self.return_when_decided(delivery);
-                    return (answer, None);
-                }
                 Ok(outcome) if popped(outcome).is_some() => return (answer, Some(delivery)),
                 // Whatever it has taken returns.
                 Err(Failure::Unknown(_)) => return (answer, None),
@@ -173,19 +169,6 @@ impl Blocking {
             },
             answer => answer,
         }
-    }
-
-    /// Keeps the lane of a commit in doubt, which could otherwise overwrite the receipt of a later pop.
-    fn return_when_decided(&self, delivery: Delivery) {
-        let (driver, end) = (Driver::of(&self.committer), Instant::now() + CONFIRMING_MAX);
-        self.lines.router.shared.host.spawn(async move {
-            let Some((receipt, _)) = &delivery.settling else { return };
-            let may_wait = || Instant::now() < end && delivery.router.shared.no_member().is_none();
-            while driver.stored_outcome(receipt).await.is_err() && may_wait() {
-                tokio::time::sleep(FAILURE_PAUSE).await;
-            }
-            drop(delivery);
-        });
     }
 
     /// Returns whether a client has its turn on any key of which this node is the primary.

@@ -103,6 +103,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::VoteOvertakesEvents => subscribers::transaction_follows_a_write_whose_event_is_slow,
     DataBug::ServesStragglers => all_keys::command_of_an_absent_node_arrives_during_a_flush,
     FrontEndBug::PopPassesFilledKey => all_keys::transaction_fills_both_keys_of_a_slow_pop,
+    DataBug::ConfirmOvertakesPop => all_keys::primary_dies_between_the_vote_and_the_write_of_a_pop,
     DataBug::WalksBesideWriters => all_keys::clients_of_all_nodes_take_the_last_seat,
     FrontEndBug::FlushFollowsItsTransaction => all_keys::node_dies_within_a_transaction_with_a_flush,
     DataBug::PauseIgnoresStartedWrites => subscribers::pause_meets_a_slow_write_and_a_later_node,

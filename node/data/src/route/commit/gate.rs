@@ -9,24 +9,12 @@ use bytes::Bytes;
 use caskade_base::host::Heavy;
 use caskade_base::id::Partition;
 use caskade_base::pool::{Meter, Share};
-use caskade_engine::slots::{partition_of, reserved_key};
-use caskade_kv::Once;
 use tokio::time::timeout;
 
 use super::committer::Committer;
 use super::hold::Hold;
+use crate::partition::gate_name;
 use crate::route::way::Placement as _;
-
-/// Returns the name of a partition's gate. A reserved key cannot be locked, so it only lends its tag. A
-/// client that uses this name just waits longer.
-pub(crate) fn gate_name(partition: Partition) -> Bytes {
-    [b"gate", &reserved_key(partition, "")[..]].concat().into()
-}
-
-/// Returns the name whose lock covers a receipt, which cannot be locked itself.
-pub(crate) fn guard_of(receipt: &Once) -> Bytes {
-    [&gate_name(partition_of(&receipt.key))[..], &receipt.key[..]].concat().into()
-}
 
 impl Committer {
     /// Waits for the gate in a partition. It stays shut for others while the returned hold lives.

@@ -16,8 +16,7 @@ use super::attempt::{Attempt, Results};
 use super::handle::Driver;
 use super::work::{Done, Part, Work};
 use super::workspace::Abort;
-use crate::partition::{RECEIPT_BYTES_MAX, bars_request, popped, receipt_of};
-use crate::route::commit::gate::guard_of;
+use crate::partition::{RECEIPT_BYTES_MAX, bars_request, guard_of, popped, receipt_of};
 use crate::route::commit::two_phase::UNNUMBERED;
 
 /// Time for which the receipt of a flush lasts. The flush ends it, however long that is stuck.

@@ -3,6 +3,7 @@
 //! Invariant (rule R33): a connection then has about one *window* of answers and one of output. The window
 //! follows what its own client has taken, so slow clients do not shrink that of a prompt one.
 
+use std::num::NonZero;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -82,7 +83,7 @@ impl Intake {
 
     /// Notes the outcomes of so many reads.
     pub(super) fn note_answers<'a>(&self, reads: usize, outcomes: impl Iterator<Item = &'a Outcome>) {
-        if reads > 0 {
+        if let Some(reads) = NonZero::new(reads) {
             self.answer_bytes.store(outcomes.map(Outcome::bytes).sum::<usize>() / reads + 1, Relaxed);
         }
     }

@@ -251,7 +251,10 @@ impl Task {
                 Ok(found) => found?,
                 Err(failure) => return Some(Ended::Answered(Err(failure))),
             };
-            let watched = if FrontEndBug::PopPassesFilledKey.is_planted() { Vec::new() } else { passed };
+            // An older primary would let the confirmation overtake the commit.
+            let watches =
+                self.server.plane.state().uses_protocol_7() && !FrontEndBug::PopPassesFilledKey.is_planted();
+            let watched = if watches { passed } else { Watched::new() };
             if let Some(ended) = self.execute(blocking, self.plan.only(&self.call, key), watched).await {
                 return Some(ended);
             }

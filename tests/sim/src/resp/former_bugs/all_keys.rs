@@ -95,17 +95,42 @@ pub(super) async fn command_of_an_absent_node_arrives_during_a_flush(
     demand(read != Some(Reply::text("1")), || format!("a read during a flush gets {read:?}"))
 }
 
-pub(super) async fn transaction_fills_both_keys_of_a_slow_pop(
+/// Returns a cluster, two queues, an entry node, and the second queue's primary, which it reaches slowly.
+async fn form_with_queues(
     rng: &mut StdRng,
     traces: &Traces,
-) -> Result<(), String> {
+) -> Result<(SceneCluster, [String; 2], [usize; 2]), String> {
     let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
     let (low, [primary, follower]) = cluster.key_beside_coordinator();
     let entry = cluster.coordinator();
     let mut keys = (0..).map(|number| format!("high{number}"));
-    let high = keys.find(|key| cluster.site.copies_of(key).1 == [follower, primary]).unwrap_or_default();
+    let high = keys.find(|key| cluster.site.copies_of(key).1 == [follower, entry]).unwrap_or_default();
     let [from, to] = [entry, primary].map(|node| cluster.id(node));
     cluster.world().network.delay_link(from, to, Duration::from_millis(40));
+    Ok((cluster, [high, low], [entry, primary]))
+}
+
+pub(super) async fn primary_dies_between_the_vote_and_the_write_of_a_pop(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, [high, low], [entry, primary]) = form_with_queues(rng, traces).await?;
+    cluster.ask(primary, &format!("LPUSH {low} job")).await?;
+    let mut worker = cluster.send(entry, &format!("BLPOP {high} {low} 0"))?;
+    let popped = format!("{:?}", worker.read().await);
+    cluster.apply(&[Fault::Kill(primary)]);
+    sleep_ms(40_000).await;
+    let left = cluster.ask(entry, &format!("LLEN {low}")).await?;
+    demand(popped.contains("job") && left == Reply::Int(0), || {
+        format!("{left:?} jobs are left after {popped}")
+    })
+}
+
+pub(super) async fn transaction_fills_both_keys_of_a_slow_pop(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, [high, low], [entry, primary]) = form_with_queues(rng, traces).await?;
     for after_ms in (0..200).step_by(10) {
         cluster.ask(primary, &format!("DEL {high} {low}; LPUSH {low} old")).await?;
         let mut worker = cluster.send(entry, &format!("BLPOP {high} {low} 0"))?;
