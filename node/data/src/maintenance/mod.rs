@@ -86,6 +86,7 @@ impl Maintenance {
         let own_wait_ms = self.shared.disk_waits.waited().recently_ms;
         let replica_timeout_ms = self.shared.limits.replica_timeout_ms;
         let (lag_ms, timeout_ms) = (own_wait_ms + replica_timeout_ms / 3, own_wait_ms + replica_timeout_ms);
+        self.shared.probations.lock().follow_own(incarnation);
         let mut slow_nodes = self.shared.probations.lock().slow_nodes(&state);
         slow_nodes.retain(|_| own_wait_ms < replica_timeout_ms / 3);
         let renewed_at = self.shared.renewed_at.load(Ordering::Relaxed);

@@ -109,5 +109,7 @@ caskade_engine::planted_bugs! {
         VoteOvertakesEvents,
         /// R21: the confirmation of a pop is written before the share with its receipt, which then undoes it.
         ConfirmOvertakesPop,
+        /// R8: a node that returns takes out the followers that it could not reach during its own absence.
+        BlamesFollowersForOwnAbsence,
     }
 }

@@ -10,6 +10,7 @@ use caskade_base::id::{Incarnation, NodeId};
 use caskade_cluster::state::ClusterState;
 
 use super::disk_waits::RELAPSE_MS;
+use crate::partition::DataBug;
 
 /// Time that a follower stays out after its first time-out.
 pub(crate) const RESUME_PAUSE_MS: u64 = 5_000;
@@ -45,6 +46,8 @@ struct Record {
 pub(crate) struct Probations {
     records: BTreeMap<NodeId, Record>,
     overdue: BTreeSet<NodeId>,
+    /// The incarnation of this node that has made the records.
+    own: Incarnation,
 }
 
 /// Result of a round.
@@ -57,6 +60,16 @@ pub(crate) struct Due {
 }
 
 impl Probations {
+    /// Drops all records if this node has been declared down since it made them. It was frozen or cut off, so
+    /// they say nothing about the others.
+    pub(crate) fn follow_own(&mut self, incarnation: Incarnation) {
+        if std::mem::replace(&mut self.own, incarnation) != incarnation
+            && !DataBug::BlamesFollowersForOwnAbsence.is_planted()
+        {
+            self.records.clear();
+        }
+    }
+
     /// Takes the followers that delay a write (`lagging`), and those of them that have timed out. Begins and
     /// ends probations.
     pub(crate) fn round(

@@ -109,6 +109,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::PauseIgnoresStartedWrites => subscribers::pause_meets_a_slow_write_and_a_later_node,
     DataBug::ConfirmsLoneWrite => lone_writes::follower_dies_before_scripts,
     DataBug::PauseKeepsNeededCopyOut => lone_writes::only_follower_is_cut_off_again_and_again,
+    DataBug::BlamesFollowersForOwnAbsence => lone_writes::primary_returns_right_after_its_writes_have_timed_out,
     DataBug::UpkeepWritesAlone => lone_writes::upkeep_is_due_while_the_follower_is_away,
     DataBug::ReadersAwaitFollower => lone_writes::follower_dies_amid_transactions,
     DataBug::DoubtOutlastsFailover => lone_writes::decider_dies_before_its_answer,

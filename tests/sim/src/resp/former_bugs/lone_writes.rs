@@ -44,6 +44,33 @@ fn keys() -> impl Iterator<Item = String> {
     (0..KEYS).map(|number| format!("k{number}"))
 }
 
+pub(super) async fn primary_returns_right_after_its_writes_have_timed_out(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    for away_ms in [3_600, 4_100, 4_600] {
+        let cluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+        let (_, [primary, follower]) = cluster.key_beside_coordinator();
+        let others = [follower, cluster.coordinator()];
+        let links = || others.into_iter().flat_map(|other| [(primary, other), (other, primary)]);
+        links().for_each(|(from, to)| cluster.apply(&[Fault::Block(from, to)]));
+        let own = (0..100)
+            .map(|number| format!("k{number}"))
+            .filter(|key| cluster.site.copies_of(key).1[0] == primary);
+        let _writers = Vec::from_iter(own.map(|key| cluster.send(primary, &format!("SET {key} 1"))));
+        sleep_ms(away_ms).await;
+        links().for_each(|(from, to)| cluster.apply(&[Fault::Open(from, to)]));
+        let ids = others.map(|node| cluster.id(node));
+        for _ in 0..100 {
+            sleep_ms(100).await;
+            let state = cluster.world().log.state();
+            let is_out = state.partitions().any(|(_, it)| it.away().any(|node| ids.contains(&node)));
+            demand(!is_out, || format!("a healthy follower is taken out after an absence of {away_ms} ms"))?;
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn follower_dies_before_scripts(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
     let (cluster, [primary, follower, witness]) = pair_and_witness(rng, traces).await?;
     let keys = Vec::from_iter(keys().filter(|key| cluster.site.copies_of(key).1[0] == primary));
