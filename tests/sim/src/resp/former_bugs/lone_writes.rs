@@ -44,7 +44,7 @@ fn keys() -> impl Iterator<Item = String> {
     (0..KEYS).map(|number| format!("k{number}"))
 }
 
-pub(super) async fn primary_returns_right_after_its_writes_have_timed_out(
+pub(super) async fn primary_returns_after_its_writes_have_timed_out(
     rng: &mut StdRng,
     traces: &Traces,
 ) -> Result<(), String> {
