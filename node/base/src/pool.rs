@@ -322,6 +322,16 @@ impl Pool {
             .clamp((WRITTEN_COPIES + 1) * small, SMALL_PER_ORDINARY * small)
     }
 
+    /// Returns whether an ordinary request leaves room for the crowd, which each one may join with about
+    /// twice its weight. `others`: the grants of the other requests.
+    fn admits_ordinary(&self, all: u64, others: u64) -> bool {
+        let running = others.saturating_sub(self.large_requests.load(Relaxed));
+        // Those whose work is large may be waiting for clients.
+        let may_pass =
+            || self.queues[Share::Work as usize].has_any() && all + self.part(PART_PERCENT) <= self.bound(1);
+        2 * running + self.crowd_bytes() <= self.part(2 * (PART_PERCENT + STEP_PERCENT)) || may_pass()
+    }
+
     /// Returns the bytes that clients can hold beside the largest grant.
     #[inline]
     fn margin_of_clients(&self) -> u64 {
@@ -493,14 +503,7 @@ impl Grant {
             Share::Clients => all <= bound && of_share <= if self.is_whole { part } else { part / 2 },
             // A part of the pool stays free for the work of these requests.
             Share::Requests => {
-                // An ordinary one may join the crowd with about twice its weight.
-                let crowd =
-                    || 2 * others.saturating_sub(pool.large_requests.load(Relaxed)) + pool.crowd_bytes();
-                let is_next = if is_ordinary {
-                    crowd() <= pool.part(2 * (PART_PERCENT + STEP_PERCENT))
-                } else {
-                    others <= part
-                };
+                let is_next = if is_ordinary { pool.admits_ordinary(all, others) } else { others <= part };
                 all <= bound && of_share + pool.part(PART_PERCENT) <= bound && is_next
             }
             Share::Work => {

@@ -108,7 +108,7 @@ impl Pool {
         }
         let holders = self.holders.paced.lock();
         let slow = || slower_than(&holders, patience).filter(|it| it.is_of_crowd);
-        if !self.hold_much(slow()) {
+        if slow().next().is_none() || !patience.is_zero() && !self.hold_much(slow()) {
             return false;
         }
         for paced in slow() {
@@ -132,10 +132,11 @@ impl Pool {
     /// `overdue`, even steady progress does not spare them.
     pub(super) fn close_slowest(&self, waiting: Share, is_ordinary: bool, is_overdue: bool) {
         let part = self.part_of_clients();
-        let is_outnumbered = is_overdue && self.crowd_bytes() > part + part / 2;
+        let is_room_full = waiting == Share::Clients && self.holders.first_bytes() + SMALL_BYTES > part;
+        let is_outnumbered = is_overdue && (is_room_full || self.crowd_bytes() > part);
         let patience = if is_outnumbered { Duration::ZERO } else { CROWD_SLOW_AFTER };
         let is_crowded_out = is_outnumbered
-            || waiting == Share::Clients && self.holders.first_bytes() + SMALL_BYTES > part
+            || is_room_full
             || self.paced_bytes() > part / 2 && self.granted.load(Relaxed) > self.part(LARGE_PERCENT);
         if is_ordinary && self.thin_out_crowd(self.excess_of_crowd().max(is_crowded_out.into()), patience) {
             return;

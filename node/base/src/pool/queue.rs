@@ -174,7 +174,9 @@ impl Grant {
     /// Takes the turn of the clients, if it is free and gives the grant this size.
     fn grow_in_turn(&mut self, bytes: u64) -> bool {
         let has_turns = self.share == Share::Clients && !PoolBug::GrowersHaveNoTurn.is_planted();
-        if !has_turns || self.pool.is_turn_taken.swap(true, Relaxed) {
+        // The turn ends waits for each other. Clients that do not wait make progress, or are closed.
+        let must_queue = !self.is_small(bytes) && self.pool.paced_bytes() > self.pool.part_of_clients();
+        if !has_turns || must_queue || self.pool.is_turn_taken.swap(true, Relaxed) {
             return false;
         }
         self.has_turn = true;
