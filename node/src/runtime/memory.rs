@@ -41,6 +41,8 @@ static FOLLOWS_MACHINE: AtomicBool = AtomicBool::new(false);
 /// a second, large requests leave a quarter of a small limit behind.
 const NEAR_PURGE_MS: c_long = 10;
 const FAR_PURGE_MS: c_long = 1000;
+/// Part of the limit in requests from which on it keeps none. The next large one begins when another ends.
+const PURGING_PARTS: u64 = 4;
 
 /// The numbers of mimalloc's options `arena_eager_commit`, `purge_delay`, `arena_reserve` and
 /// `arena_purge_min_size`.
@@ -168,7 +170,8 @@ pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
         }
         let own = machine::memory().own;
         // The memory of a request that runs now is freed later.
-        let is_calm = plane.pool().figures().granted_bytes < limit / UNCOLLECTED_PARTS;
+        let granted = plane.pool().figures().granted_bytes;
+        let is_calm = granted < limit / UNCOLLECTED_PARTS;
         collected = if collects && is_calm { own } else { collected.min(own) };
         plane.memory().note_own(limit, own);
         if !has_huge_pages && plane.pressure().memory_used_bytes > HUGE_PAGES_FROM_BYTES {
@@ -176,7 +179,8 @@ pub(super) async fn run_memory_guard(plane: Arc<Plane>, limit: u64) {
             machine::allow_huge_pages(true);
         }
         let is_tight = is_near || limit <= SMALL_LIMIT_BYTES;
-        mi_option_set(PURGE_DELAY, if is_tight { NEAR_PURGE_MS } else { FAR_PURGE_MS });
+        let purge_ms = if is_tight { NEAR_PURGE_MS } else { FAR_PURGE_MS };
+        mi_option_set(PURGE_DELAY, if granted > limit / PURGING_PARTS { 0 } else { purge_ms });
         tokio::time::sleep(if is_tight { NEAR_PAUSE } else { FAR_PAUSE }).await;
     }
 }
