@@ -107,6 +107,10 @@ caskade_engine::planted_bugs! {
         SharesSendEvents,
         /// R36: a partition votes while its earlier keyspace events are on their way to the broker.
         VoteOvertakesEvents,
+        /// R36: a write is answered before a slow relay has its events, and their subscribers stay.
+        LateEventsPassSilently,
+        /// R36: a large transaction sends its messages after all its events, and their subscribers stay.
+        MessagesFollowLargeCommit,
         /// R21: the confirmation of a pop is written before the share with its receipt, which then undoes it.
         ConfirmOvertakesPop,
         /// R8: a node that returns takes out the followers that it could not reach during its own absence.

@@ -21,7 +21,7 @@ const ENTRY_BYTES: u64 = 32;
 const ITEM_BYTES: u64 = 3;
 
 /// Time after which a primary finishes a transaction itself, because the entry node may be down.
-pub(super) const UNFINISHED_MS: u64 = 1_000;
+pub(crate) const UNFINISHED_MS: u64 = 1_000;
 
 /// Name of the journal's reserved key.
 const JOURNAL_NAME: &str = "transactions";

@@ -77,6 +77,7 @@ pub(crate) use grant::needs_of_lock;
 pub(crate) use journal::{
     all_slot_keys, fit_journal, is_slot, names_slot, slot_keys, urgency_of, with_slots_inline,
 };
+pub(crate) use locks::UNFINISHED_MS;
 pub(crate) use locks::{gate_name, guard_of, is_journal, journal_key};
 pub(crate) use look::{Look, Looks, Seen};
 #[cfg(test)]

@@ -68,6 +68,8 @@ pub(super) struct Queue {
     pub(super) bytes: u64,
     /// Whether a task sends them.
     pub(super) is_sending: bool,
+    /// The time at which the batch in flight has left.
+    pub(super) sent_at: Option<Instant>,
     /// The id of the newest batch.
     pub(super) newest: Option<(u64, u64)>,
     /// The way on which the broker was reached last, and the time at which that way was first taken.

@@ -1,8 +1,9 @@
 //! Keyspace notifications: messages to the subscribers on all nodes about the events of published writes.
 //!
 //! A primary sends them, once all copies have the write. They pass through the broker, so
-//! all subscribers get one order. A write is answered when its events have their place in that order, or
-//! after [`ANSWER_TIMEOUT`]. They may die with their node, so any failure ends all subscribers of events.
+//! all subscribers get one order. A write is answered when its events have their place in that order, or when
+//! the outbox stalls. Such late events end all subscribers of events. So does any failure, because events may
+//! die with their node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use caskade_kv::{EventClasses, KeyEvent};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::batch::{ANSWER_TIMEOUT, Outbox, announcements_of};
+use super::batch::{Outbox, announcements_of};
 use super::brokers::Broker;
-use super::publishers::{ChannelSet, Publishers};
+use super::publishers::{ChannelSet, Notice, Publishers};
 use crate::partition::DataBug;
 use crate::shared::Shared;
 
@@ -123,9 +124,10 @@ impl Shared {
                 *former = Some(newest);
                 join_all(self.post(announcements, true))
             };
+            let shared = Arc::clone(self);
             self.host.spawn(async move {
                 // Otherwise the events of a later write at another primary could overtake these.
-                drop(timeout(ANSWER_TIMEOUT, relayed).await);
+                shared.await_while_sending(relayed).await;
                 drop(placed);
                 answer();
             });
@@ -154,6 +156,14 @@ impl Shared {
     pub(crate) fn abandon_events(self: &Arc<Self>, events: Vec<KeyEvent>) {
         if !events.is_empty() && self.notifications.are_spread() {
             self.report_unsent(ChannelSet::of(&self.messages_of(events)));
+        }
+    }
+
+    /// Ends the subscribers of events, because later writes may have overtaken some. Call it once these are
+    /// relayed: a client that subscribes before that gets them, too.
+    pub(crate) fn report_late_events(self: &Arc<Self>) {
+        if self.relays_events() && !DataBug::LateEventsPassSilently.is_planted() {
+            self.tell_all(Notice::LateEvents);
         }
     }
 

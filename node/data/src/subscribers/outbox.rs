@@ -61,6 +61,15 @@ impl Shared {
         timeout(self.request_timeout(), until(has_room)).await.map_err(|_| Failure::Refused(text.to_owned()))
     }
 
+    /// Waits for posted announcements as long as the outbox moves. So a burst is a queue, and a broker that
+    /// hangs holds up no write for more than [`ANSWER_TIMEOUT`].
+    pub(super) async fn await_while_sending(&self, relayed: impl Future) {
+        let mut relayed = std::pin::pin!(relayed);
+        let stall =
+            || self.notifications.outbox.0.lock().sent_at.unwrap_or_else(Instant::now) + ANSWER_TIMEOUT;
+        while timeout_at(stall(), &mut relayed).await.is_err() && Instant::now() < stall() {}
+    }
+
     /// Queues announcements for the broker. Returns a receiver of the numbers of subscribers for each, which
     /// fails if they are given up.
     pub(super) fn post(
@@ -102,17 +111,21 @@ impl Shared {
             };
             let Relayed { counts, epoch, silent } = relayed;
             let (mut counts, mut held, mut declarations) = (counts.into_iter(), Vec::new(), Vec::new());
-            for waiter in waiters {
+            let mut has_late_events = false;
+            for (waiter, announcement) in waiters.into_iter().zip(&batch.announcements) {
                 let own = Vec::from_iter(counts.by_ref().take(waiter.messages));
                 if silent.is_empty()
                     || waiter.declaration.is_some()
                     || DataBug::AcknowledgesUnsent.is_planted()
                 {
                     declarations.extend(waiter.declaration);
-                    drop(waiter.counts.send(own));
+                    has_late_events |= waiter.counts.send(own).is_err() && announcement.source.is_some();
                 } else {
                     held.push((waiter.counts, own));
                 }
+            }
+            if has_late_events {
+                self.report_late_events();
             }
             if silent.is_empty() {
                 continue;
@@ -135,6 +148,7 @@ impl Shared {
     fn next_batch(&self) -> Option<(Arc<Batch>, Vec<Waiter>, Instant)> {
         let (mut queue, mut bytes) = (self.notifications.outbox.0.lock(), 0);
         queue.is_sending = !queue.waiting.is_empty();
+        queue.sent_at = queue.is_sending.then(Instant::now);
         let fitting = queue.waiting.iter().take_while(|(it, _)| {
             bytes += size_of_announcement(it);
             bytes <= ANNOUNCED_BYTES_MAX

@@ -172,7 +172,11 @@ impl Shared {
 
     /// Ends the subscribers of channels whose messages may not have been sent.
     pub(crate) fn report_unsent(self: &Arc<Self>, channels: ChannelSet) {
-        let notice = Notice::Unsent(channels);
+        self.tell_all(Notice::Unsent(channels));
+    }
+
+    /// Gives a notice to all nodes, this one included. Never blocks.
+    pub(super) fn tell_all(self: &Arc<Self>, notice: Notice) {
         self.send_to_all(&self.state(), &wire::encode(&Request::Publisher(notice.clone())).into(), |_| None);
         self.receive_notice(self.node, notice);
     }
@@ -189,6 +193,7 @@ impl Shared {
         match notice {
             Notice::Declare(life, more) => publishers.add_declaration(from, life, &more, &self.channels),
             Notice::Unsent(unsent) => unsent.end_receivers(&self.channels),
+            Notice::LateEvents => self.channels.end_receivers_under(EVENTS_PREFIX),
             Notice::Goodbye => publishers.note_goodbye(from),
             Notice::Greeting(epoch) => self.notifications.broker.note_greeting(from, epoch),
         }

@@ -78,6 +78,8 @@ pub(crate) enum Notice {
     Goodbye,
     /// It is the broker in the state of this epoch, and has reported its gaps. Protocol 7.
     Greeting(Epoch),
+    /// Keyspace events may have left the order of their writes. Protocol 7.
+    LateEvents,
 }
 
 /// The declarations of this node and of the others.

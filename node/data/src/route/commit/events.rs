@@ -2,20 +2,22 @@
 //!
 //! Invariant (rule R36): they leave while the keys of the other partitions are locked, and after the earlier
 //! events of these keys, for which each vote waits. The entry node sends those up to the last message, and
-//! the decider sends the rest with its write.
+//! the decider sends the rest with its write. Where that order is not certain, the subscribers of events end.
 
 use std::sync::Arc;
 
 use caskade_base::id::Partition;
+use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::slots::partition_of;
 use caskade_kv::KeyEvent;
 use futures::FutureExt as _;
 use futures::future::maybe_done;
+use tokio::time::{Instant, timeout_at};
 
 use super::committer::Committer;
 use super::two_phase::{Shares, Terms};
 use crate::partition::DataBug;
-use crate::subscribers::batch::{Sending, sent};
+use crate::subscribers::batch::{ANSWER_TIMEOUT, Sending, sent};
 
 /// The events of a transaction that its partitions cannot send themselves. Each has its place among all.
 #[derive(Default)]
@@ -61,9 +63,28 @@ impl Committer {
         Gathered(std::mem::take(events).into_iter().enumerate().filter(|(_, it)| is_selected(it)).collect())
     }
 
+    /// Publishes the messages of a committed transaction, and waits briefly for them. `locked_until`: the
+    /// time from which on its partitions may unlock its keys by themselves.
+    pub(super) async fn send_messages(
+        self: &Arc<Self>,
+        terms: &mut Terms<'_>,
+        events: Gathered,
+        locked_until: Instant,
+    ) {
+        let has_messages = !terms.messages.is_empty() && !planted(Mutation::UnlockBeforeMessages);
+        let Some(sending) = terms.sending.take().filter(|_| has_messages) else { return };
+        let (shared, deadline) = (Arc::clone(&self.shared), Instant::now() + ANSWER_TIMEOUT);
+        let begun = sent(self.announce(terms, events)).inspect(move |_| {
+            if Instant::now() >= deadline.min(locked_until) {
+                shared.report_late_events();
+            }
+        });
+        _ = timeout_at(deadline, sending.insert(maybe_done(begun.boxed()))).await;
+    }
+
     /// Publishes the messages of a transaction, with these events between them. The result has only the
     /// numbers of the subscribers of the messages.
-    pub(super) fn announce(self: &Arc<Self>, terms: &Terms<'_>, events: Gathered) -> Sending {
+    fn announce(self: &Arc<Self>, terms: &Terms<'_>, events: Gathered) -> Sending {
         if events.0.is_empty() {
             return self.shared.announce(terms.messages, &terms.places, terms.is_declared);
         }

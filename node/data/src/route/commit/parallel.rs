@@ -21,11 +21,12 @@ use super::events::Gathered;
 use super::ordered::{Fate, Ordered};
 use super::rounds::{WAVE_KEYS, answers, is_settled, settle, settle_all};
 use super::two_phase::{DecisionQuestion, Firsts, Shares, Terms, in_doubt};
-use crate::partition::Awaits;
-use crate::subscribers::batch::ANSWER_TIMEOUT;
+use crate::partition::{Awaits, DataBug, UNFINISHED_MS};
 
 /// Upper bound of the bytes of a share that votes. A larger one is not worth writing twice.
 const VOTE_BYTES_MAX: u64 = 1 << 20;
+/// The same bound in a transaction with messages: only a vote keeps all keys locked until these are sent.
+const PUBLISHING_VOTE_BYTES_MAX: u64 = 8 << 20;
 /// Rate at which a vote may travel and reach its disks without being late.
 const SLOWEST_BYTES_PER_US: u64 = 4;
 /// Attempts to reach a decider whose answers are lost.
@@ -44,7 +45,9 @@ pub fn commit_serially(is_serial: bool) {
 impl Committer {
     /// Returns whether a transaction commits in parallel. A single partition needs only one write anyway.
     pub(super) fn can_vote(&self, shares: &Shares, terms: &Terms<'_>, event_bytes: u64) -> bool {
-        let bytes_max = VOTE_BYTES_MAX.min(self.shared.limits.value_bytes_max / 4);
+        let publishes = !terms.messages.is_empty() && !DataBug::MessagesFollowLargeCommit.is_planted();
+        let bytes_max = if publishes { PUBLISHING_VOTE_BYTES_MAX } else { VOTE_BYTES_MAX };
+        let bytes_max = bytes_max.min(self.shared.limits.value_bytes_max / 4);
         (shares.len() > 1 || !terms.messages.is_empty())
             && !(cfg!(debug_assertions) && IS_SERIAL.get())
             && event_bytes <= bytes_max
@@ -71,6 +74,7 @@ impl Committer {
         let patience = terms.patience.as_ref().map(|(patience, _)| *patience);
         let early = events.take_early(terms.events_before);
         let least = if events.give_to(decider, &mut shares) { Awaits::Decision } else { Awaits::Votes };
+        let locked_until = Instant::now() + Duration::from_millis(UNFINISHED_MS);
         let awaits = match self.collect_votes(id, (decider, &all), &mut shares, &mut terms).await {
             Ok(Some(awaits)) => awaits.max(least),
             Err(doubt @ Failure::Unknown(_)) => {
@@ -79,11 +83,7 @@ impl Committer {
             }
             denied => return denied.map(|_| None),
         };
-        let has_messages = !terms.messages.is_empty() && !planted(Mutation::UnlockBeforeMessages);
-        if let Some(sending) = terms.sending.take().filter(|_| has_messages) {
-            let begun = self.announce(&terms, early);
-            _ = timeout(ANSWER_TIMEOUT, sending.insert(begun)).await;
-        }
+        self.send_messages(&mut terms, early, locked_until).await;
         let mut firsts = Firsts::new();
         if awaits == Awaits::Decision {
             firsts.extend(self.publish_decision(id, decider).await?.map(|first| (decider, first)));

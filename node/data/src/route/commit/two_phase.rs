@@ -223,7 +223,10 @@ impl Committer {
             let share = shares.remove(&decider).unwrap_or_default();
             self.commit_until_ordered(id, decider, share, terms.time_ms, fate).await
         } else {
-            if shares.get(&decider).map_or(0, Share::bytes) + events.bytes() <= SENT_BYTES_MAX {
+            // The decider's write sends the events, and unlocks its keys, before any message can leave.
+            let keeps_order = terms.messages.is_empty() || DataBug::MessagesFollowLargeCommit.is_planted();
+            if keeps_order && shares.get(&decider).map_or(0, Share::bytes) + events.bytes() <= SENT_BYTES_MAX
+            {
                 events.give_to(decider, &mut shares);
             } else {
                 self.shared.abandon_events(events.into_events());
@@ -424,6 +427,9 @@ impl Committer {
         let Some(version) = self.commit(id, decider, shares, (terms.time_ms, terms.keys)).await? else {
             return Ok(None);
         };
+        if let Some(sending) = terms.sending.filter(|_| !terms.messages.is_empty()) {
+            *sending = Some(self.shared.announce(terms.messages, &terms.places, terms.is_declared));
+        }
         if planted(Mutation::ForgetEarly) {
             drop(self.send_to(id, decider, TwoPhase::Forget).await);
         }

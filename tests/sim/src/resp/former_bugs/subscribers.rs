@@ -287,6 +287,53 @@ pub(super) async fn transaction_follows_a_write_whose_event_is_slow(
     demand_channels(&mut subscriber, &[&of_slow, &of_quick, &of_slow]).await
 }
 
+/// Checks that a subscriber gets these channels in this order, or loses its connection.
+async fn demand_order_or_end(subscriber: &mut Wire, expected: &[&str]) -> Result<(), String> {
+    let Err(disorder) = demand_channels(subscriber, expected).await else { return Ok(()) };
+    timeout(NOTICE_MAX, async { while subscriber.read().await.is_some() {} }).await.map_err(|_| disorder)
+}
+
+pub(super) async fn relay_of_an_event_stalls(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+    for publishes in [false, true] {
+        let (cluster, [broker, slow, quick], [_, of_slow, of_quick]) = form_with_events(rng, traces).await?;
+        let mut subscriber = subscribe(&cluster, broker, "PSUBSCRIBE __keyspace*").await?;
+        let mut bystander = subscribe(&cluster, broker, "SUBSCRIBE other").await?;
+        cluster.world().nodes.iter().for_each(|node| node.speed.fix(Duration::from_millis(1)));
+        let write = format!("SET {of_slow} 1");
+        let first = if publishes { format!("MULTI; {write}; PUBLISH news 1; EXEC") } else { write };
+        // This declares the channel while the link is quick.
+        cluster.ask(slow, &first).await?;
+        demand_channels(&mut subscriber, &[&of_slow]).await?;
+        let [from, to] = [slow, broker].map(|node| cluster.id(node));
+        cluster.world().network.delay_link(from, to, 80 * ONE_WAY);
+        let _writer = cluster.send(slow, &first)?;
+        sleep_ms(50).await;
+        cluster.ask(quick, &format!("SET {of_slow} 2")).await?;
+        cluster.ask(quick, &format!("SET {of_quick} 1")).await?;
+        demand_order_or_end(&mut subscriber, &[&of_slow, &of_slow, &of_quick]).await?;
+        demand_silence("a subscriber of no events", &mut bystander).await?;
+    }
+    Ok(())
+}
+
+/// Only one that is too large for a vote may cost the subscribers of its events their connections.
+pub(super) async fn large_transactions_publish_between_their_writes(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    let (cluster, nodes, [a, b, _]) = form_with_events(rng, traces).await?;
+    let mut subscriber = subscribe(&cluster, nodes[0], "PSUBSCRIBE __keyspace*").await?;
+    let mut listener = subscribe(&cluster, nodes[1], "SUBSCRIBE __keyspace:own").await?;
+    let commands = |bytes: usize| {
+        format!("MULTI; SET {b} {}; PUBLISH __keyspace:own 1; SET {a} 1; EXEC", "v".repeat(bytes))
+    };
+    cluster.ask(nodes[2], &commands(1_100_000)).await?;
+    demand_channels(&mut subscriber, &[&b, "own", &a]).await?;
+    cluster.ask(nodes[2], &commands(8_400_000)).await?;
+    demand_order_or_end(&mut subscriber, &[&b, "own", &a]).await?;
+    demand_channels(&mut listener, &["own", "own"]).await
+}
+
 /// Repeats a command until it is acknowledged, because the log loses some of its answers.
 async fn insist(cluster: &SceneCluster, node: usize, command: &str) -> Result<(), String> {
     for _ in 0..8 {
