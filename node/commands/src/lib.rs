@@ -16,9 +16,9 @@ mod hash;
 pub mod hyperloglog;
 mod list;
 #[cfg(test)]
-mod read_tests;
+mod open_tests;
 #[cfg(test)]
-mod series_tests;
+mod read_tests;
 mod set;
 pub mod sort;
 mod sorted_set;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caskade_kv::{At, Call, Effect, Entry, Failure, Outcome, Reply, Transaction, Tuning, conclude_with};
+use caskade_kv::{
+    At, Call, Effect, Entry, Failure, KeyEvent, Outcome, Reply, Transaction, Tuning, conclude_with,
+};
 
 use crate::families::{callable, function};
 
@@ -61,7 +63,17 @@ impl Store {
         };
         let read = |key: &Bytes| Ok::<_, Failure>(self.entries.get(key).cloned());
         let done = conclude_with(function, &Transaction { watched: Vec::new(), steps }, &at, read).ok()?;
-        for (key, effect) in done.effects {
+        self.commit(done.effects, &done.events);
+        let Outcome::Transaction(Some(outcomes)) = done.outcome else { return None };
+        outcomes
+            .into_iter()
+            .map(|it| if let Ok(Outcome::Reply(reply)) = it { Some(reply) } else { None })
+            .collect()
+    }
+
+    /// Takes the effects of a transaction.
+    pub(crate) fn commit(&mut self, effects: Vec<(Bytes, Effect)>, events: &[KeyEvent]) {
+        for (key, effect) in effects {
             match effect {
                 Effect::Write { value, user_flags, expiry_ms } => {
                     self.written_bytes += key.len() + value.len();
@@ -70,13 +82,8 @@ impl Store {
                 Effect::Remove | Effect::Nothing => drop(self.entries.remove(&key)),
             }
         }
-        let shown = done.events.iter().map(|(key, event)| format!("{} {}", event.name(), key.escape_ascii()));
+        let shown = events.iter().map(|(key, event)| format!("{} {}", event.name(), key.escape_ascii()));
         self.events = shown.collect();
-        let Outcome::Transaction(Some(outcomes)) = done.outcome else { return None };
-        outcomes
-            .into_iter()
-            .map(|it| if let Ok(Outcome::Reply(reply)) = it { Some(reply) } else { None })
-            .collect()
     }
 
     /// Returns the value and the expiry of a key.

@@ -9,15 +9,15 @@ mod copy;
 mod element;
 mod head;
 mod near;
+mod open;
 mod patch;
 mod records;
 mod scrap;
 pub(crate) mod string;
-mod unsaved;
 
 use bytes::Bytes;
 use caskade_engine::Flaw;
-use caskade_engine::slots::partition_of;
+use caskade_engine::slots::Partition;
 use caskade_engine::spaces::{TreeId, alarm_key, anchor_key, client_key, page_key, page_keys, scrap_key};
 
 pub use self::copy::{COPY_BYTES_MAX, PageWalk, attach, check_foreign, shrinks};
@@ -25,13 +25,12 @@ pub(crate) use self::copy::{NoPages, give, load};
 pub use self::element::{Element, EntryId};
 pub use self::head::{Anchor, Head, Kind, Paging, Stage};
 pub use self::near::pages_near;
+pub(crate) use self::open::Open;
 pub use self::patch::{PATCH_BYTES_MAX, PATCH_PAGES_MAX, Patch, Patched, patch};
 pub use self::records::{add_content, needs_types};
 pub use self::scrap::Scrap;
-pub(crate) use self::unsaved::Unsaved;
-use crate::tree::Pages;
-pub use crate::tree::{InnerPages, is_leaf_page};
 pub use crate::tree::{Item, Items, Pointer, Source, Tree};
+pub use crate::tree::{PageCache, is_leaf_page};
 pub use crate::varint::{pack, unpack};
 use crate::{NewEntry, Stop};
 
@@ -83,39 +82,14 @@ pub struct Collection<'a> {
     kind: Kind,
     /// The alarm in its stored head.
     stored_alarm_ms: u64,
+    partition: Partition,
     paging: Option<Paging>,
-    /// Whether it continues an [`Unsaved`].
-    pub(crate) is_lent: bool,
 }
 
 impl<'a> Collection<'a> {
     /// Creates an empty collection for a stored key. `page_bytes`: see [`PAGE_BYTES`].
     pub fn new(key: &Bytes, kind: Kind, source: &'a dyn Source, page_bytes: u32) -> Self {
-        Self::of(key, kind, Self::pages(key, source, 0, page_bytes))
-    }
-
-    fn pages(key: &Bytes, source: &'a dyn Source, id: TreeId, page_bytes: u32) -> Pages<'a> {
-        Pages {
-            source,
-            partition: partition_of(key),
-            id,
-            page_bytes: page_bytes.max(PAGE_BYTES_MIN) as usize,
-        }
-    }
-
-    fn of(key: &Bytes, kind: Kind, pages: Pages<'a>) -> Self {
-        let (trees, numbers, key) = (std::array::from_fn(|_| Tree::empty(pages)), [0; NUMBERS], key.clone());
-        Self {
-            trees,
-            numbers,
-            expiry_ms: 0,
-            alarm_ms: 0,
-            key,
-            kind,
-            stored_alarm_ms: 0,
-            paging: None,
-            is_lent: false,
-        }
+        Open::empty(key, kind).lend((key, 0), source, page_bytes)
     }
 
     /// Opens the collection whose head is this record.
@@ -128,16 +102,7 @@ impl<'a> Collection<'a> {
         source: &'a dyn Source,
         page_bytes: u32,
     ) -> Result<Self, Stop> {
-        let (kind, head) = Kind::of(entry.user_flags).zip(Head::decode(&entry.value)).ok_or(Stop::Damaged)?;
-        let Head { alarm_ms, numbers, paging, trees } = head;
-        let pages = Self::pages(key, source, paging.as_ref().map_or(0, |paging| paging.id), page_bytes);
-        let mut collection = Self::of(key, kind, pages);
-        for (tree, stored) in collection.trees.iter_mut().zip(trees) {
-            *tree = Tree::open(pages, stored).ok_or(Stop::Damaged)?;
-        }
-        (collection.numbers, collection.paging, collection.expiry_ms) = (numbers, paging, entry.expiry_ms);
-        (collection.alarm_ms, collection.stored_alarm_ms) = (alarm_ms, alarm_ms);
-        Ok(collection)
+        Ok(Open::of_head(key, entry)?.lend((key, entry.expiry_ms), source, page_bytes))
     }
 
     /// Returns its stored key.
@@ -176,7 +141,7 @@ impl<'a> Collection<'a> {
     /// Returns the records that store its changes, the head last. `new_id` must return a tree id that no
     /// collection of the partition has had.
     pub fn finish(mut self, new_id: impl FnOnce() -> TreeId) -> Writes {
-        let (partition, is_inline, mut writes) = (partition_of(&self.key), self.is_inline(), Writes::new());
+        let (partition, is_inline, mut writes) = (self.partition, self.is_inline(), Writes::new());
         let mut paging = self.paging.take().or_else(|| (!is_inline).then(|| Paging::new(new_id())));
         let (mut pages, has_ended) = (Vec::new(), self.has_ended());
         if let Some(paging) = &mut paging {
@@ -212,10 +177,8 @@ impl<'a> Collection<'a> {
 /// Removes the pages that a tree no longer uses, and writes a scrap for each such subtree. The numbers in a
 /// subtree are never used again, so the sweeper can remove them without a look at the head.
 fn give_up(tree: &mut Tree<'_>, paging: &mut Paging, partition: u16, writes: &mut Writes) {
-    let (unused, id) = (tree.take_unused(), paging.id);
-    if !unused.pages.is_empty() {
-        paging.release(&unused.pages);
-    }
+    let (Some(unused), id) = (tree.take_unused(), paging.id) else { return };
+    paging.release(&unused.pages);
     writes.extend(unused.pages.iter().map(|number| (page_key(partition, id, *number).into(), None)));
     for Pointer { number, height, .. } in unused.subtrees {
         writes.push((scrap_key(partition, id, number).into(), Some(plain(Scrap::Subtree(height).encode()))));

@@ -1,28 +1,24 @@
 //! The evaluation of a transaction: the effect of each kind of step on a [`Draft`].
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{page_key, space_of, tree_of};
-use indexmap::IndexMap;
 
 use crate::budget::Budget;
-use crate::collection::{self, Head, Pointer, Source, Writes};
-use crate::draft::{Draft, Expected, Key};
+use crate::collection::{self, Head, PageCache, Pointer, Source, Writes};
+use crate::draft::{Draft, Expected, Key, TreeIds};
 use crate::footprint::Footprint;
 use crate::limit::{check_not_refused, shrunk};
 use crate::refusals::Refused;
 use crate::staging::Originals;
-use crate::tree::InnerPages;
-use crate::view::series::{Evaluated, SERIES_CALL_BYTES_MAX, SERIES_CALLS_MAX};
-use crate::view::{Overlay, TreeIds, View};
+use crate::view::{Changes, CountedPages, Named, View};
 use crate::window::Window;
 use crate::{
-    Action, ActionError, At, Bitwise, Call, Effect, Entry, Event, Failure, Functions, KeyEvent, NewEntry,
-    Operation, Outcome, Reply, Step, Stop, TOO_LARGE_TO_COPY, Transaction, bits, evaluate, events, is_head,
-    paged,
+    Action, ActionError, At, Bitwise, Call, Effect, Entry, Event, Failure, Functions, KeyEvent, KeyMap,
+    NewEntry, Operation, Outcome, Reply, Step, Stop, TOO_LARGE_TO_COPY, Transaction, bits, evaluate, events,
+    is_head, paged,
 };
 
 /// Upper bound of the bytes of new values and of answers while a transaction is evaluated. A command of a few
@@ -111,14 +107,8 @@ impl Draft {
         let (mut draft, mut outcomes) = (self, None);
         if draft.has_versions(&transaction.watched, &mut read)? {
             let outcomes = outcomes.insert(Vec::with_capacity(transaction.steps.len()));
-            let mut ahead = Vec::new().into_iter();
-            for (place, step) in transaction.steps.iter().enumerate() {
-                if ahead.len() == 0 && place + 1 < transaction.steps.len() {
-                    ahead = Run { draft: &mut draft, read: &mut read }
-                        .series(&transaction.steps[place..])?
-                        .into_iter();
-                }
-                let outcome = ahead.next().map_or_else(|| draft.step(step, &mut read), |it| Ok(Ok(it)))?;
+            for step in &transaction.steps {
+                let outcome = draft.step(step, &mut read)?;
                 outcome.iter().try_for_each(|outcome| draft.keep_answer(outcome).map(drop))?;
                 // A command by itself has its refusal as its reply.
                 if transaction.steps.len() > 1 {
@@ -160,6 +150,7 @@ impl Draft {
         read: impl FnMut(&Bytes) -> Result<Option<Entry>, E>,
     ) -> Result<Result<Outcome, ActionError>, E> {
         let outcome = Run { draft: self, read }.step(step)?;
+        self.bound_open();
         self.check_created()?;
         Ok(outcome)
     }
@@ -193,12 +184,12 @@ impl Draft {
 
 /// The pages as the steps so far have left them.
 struct PagesOfRun<'r, R, E> {
-    keys: &'r IndexMap<Bytes, Key>,
+    keys: &'r KeyMap<Key>,
     originals: Option<&'r Originals>,
     budget: &'r Budget,
     footprint: &'r Footprint,
     expected: Option<&'r Expected>,
-    inner_pages: Option<&'r InnerPages>,
+    cache: Option<&'r PageCache>,
     read: RefCell<&'r mut R>,
     /// The error of `read`, which a [`Stop`] cannot carry.
     failure: RefCell<Option<E>>,
@@ -215,8 +206,8 @@ impl<R, E> PagesOfRun<'_, R, E> {
 }
 
 impl<E, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Source for PagesOfRun<'_, R, E> {
-    fn inner_pages(&self) -> Option<&InnerPages> {
-        self.inner_pages
+    fn cache(&self) -> Option<&PageCache> {
+        self.cache
     }
 
     fn reads_batches(&self) -> bool {
@@ -267,19 +258,23 @@ struct Run<'d, R> {
 }
 
 impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> {
-    /// Returns the present state of the key. Removes an expired key at once: only an ordered tombstone
+    /// Returns the index of a key in the draft. Removes an expired key at once: only an ordered tombstone
     /// expires a key (rule R13).
-    fn live(&mut self, key: &Bytes) -> Result<Option<Entry>, E> {
-        let entry = match self.draft.keys.get(key) {
-            Some(known) => known.entry.clone(),
-            None => (self.read)(key).inspect(|entry| self.draft.add_read(key, entry.clone()))?,
+    fn find(&mut self, key: &Bytes) -> Result<usize, E> {
+        let index = match self.draft.keys.get_index_of(key) {
+            Some(index) => index,
+            None => (self.read)(key).map(|entry| self.draft.add_read(key, entry))?,
         };
-        if entry.as_ref().is_some_and(|entry| self.draft.at.has_expired(entry.expiry_ms)) {
-            self.draft.write(key, Effect::Remove);
+        if self.draft.keys[index].entry.as_ref().is_some_and(|it| self.draft.at.has_expired(it.expiry_ms)) {
+            self.draft.write_at(index, Effect::Remove);
             self.draft.note(key, [Event::Expired]);
-            return Ok(None);
         }
-        Ok(entry)
+        Ok(index)
+    }
+
+    /// Returns the present state of a key. The value of a collection may be empty.
+    fn live(&mut self, key: &Bytes) -> Result<Option<Entry>, E> {
+        self.find(key).map(|index| self.draft.keys[index].entry.clone())
     }
 
     fn step(&mut self, step: &Step) -> Result<Result<Outcome, ActionError>, E> {
@@ -294,17 +289,33 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
     }
 
     fn one(&mut self, operation: &Operation) -> Result<Result<Outcome, ActionError>, E> {
-        let live = self.live(&operation.key)?;
-        let at = At { version: self.draft.version(&operation.key), ..self.draft.at };
-        if paged::needs_pages(&operation.action, live.as_ref(), || self.draft.divides_strings) {
+        let (Operation { key, action }, index) = (operation, self.find(&operation.key)?);
+        if matches!(action, Action::ReadRecord | Action::ReadWhole | Action::IfVersion(..)) {
+            self.draft.close(index);
+        }
+        let live = self.draft.keys[index].entry.clone();
+        let at = At { version: self.draft.version(index), ..self.draft.at };
+        if paged::needs_pages(action, live.as_ref(), || self.draft.divides_strings) {
             return self.in_pages(operation, live.as_ref(), &at);
         }
-        let window = live.as_ref().and_then(|entry| Window::of(&operation.action, entry, &at));
+        let window = live.as_ref().and_then(|entry| Window::of(action, entry, &at));
         Ok(match (window, live) {
-            (Some(window), Some(entry)) => self.in_place(&operation.key, entry, &window, &at),
-            (_, live) => evaluate(&operation.action, live.as_ref(), &at).map(|(effect, outcome)| {
-                self.draft.note(&operation.key, events(&operation.action, live.as_ref(), &effect));
-                self.draft.write(&operation.key, effect);
+            (Some(window), Some(entry)) => self.in_place(key, entry, &window, &at),
+            (_, live) => evaluate(action, live.as_ref(), &at).map(|(effect, mut outcome)| {
+                self.draft.note(key, events(action, live.as_ref(), &effect));
+                let only_expires =
+                    matches!((action, &effect), (Action::Expire(..) | Action::Persist, Effect::Write { .. }));
+                let open = self.draft.write_at(index, effect);
+                let state = &mut self.draft.keys[index];
+                if only_expires {
+                    state.open = open;
+                }
+                if let (Outcome::Meta(Some(meta)), Some(open)) = (&mut outcome, &state.open)
+                    && open.is_changed
+                {
+                    // This lacks the few bytes of its head: EXISTS must not encode that.
+                    meta.value_len = u32::try_from(open.bytes()).unwrap_or(u32::MAX);
+                }
                 outcome
             }),
         })
@@ -353,66 +364,33 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
                 "the node that executes this command does not have it; nothing was done; upgrade all nodes";
             return Err(Failure::Refused(text.into()).into());
         };
-        let mut entries = BTreeMap::new();
-        for key in call.keys() {
+        let mut changes = Changes::default();
+        for argument in call.key_places.iter().map(|place| *place as usize) {
+            let Some(key) = call.args.get(argument) else { continue };
+            let index = self.find(key)?;
+            let Key { entry, open, .. } = &self.draft.keys[index];
             // Without its version, which differs between a script's copy and the primary.
-            entries.insert(key.clone(), self.live(key)?.map(NewEntry::from));
+            let entry = entry.clone().map(NewEntry::from);
+            let open = open.clone().map(Into::into).unwrap_or_default();
+            changes.keys.push(Named { argument, index, entry, open, is_written: false });
         }
-        let at = self.draft.at;
-        let called = self.with_pages(|pages, ids| {
-            let pages = Overlay::new(pages);
-            let mut view = View::new(call, entries, &at, &pages, ids);
-            view.run(function).map(|reply| (reply, view.end()))
-        })?;
-        Ok(Outcome::Reply(match called {
-            Ok((reply, (writes, events))) => {
-                self.write_all(writes);
-                self.draft.events.extend(events);
-                reply
-            }
-            Err(stop) => Reply::Error(stop.to_string().into()),
-        }))
-    }
-
-    /// Executes the first steps as a [series](crate::view::series), and returns their outcomes. There are
-    /// none if the first step has to be executed by itself.
-    fn series(&mut self, steps: &[Step]) -> Result<Vec<Outcome>, E> {
-        let Some(Step::One(Operation { key, action: Action::Call(first) })) = steps.first() else {
-            return Ok(Vec::new());
-        };
-        let calls = steps.iter().map_while(|step| match step {
-            Step::One(Operation { action: Action::Call(call), .. })
-                if call.keys().eq([key]) && call.bytes() <= SERIES_CALL_BYTES_MAX =>
-            {
-                Some(&**call)
-            }
-            _ => None,
+        if changes.keys.len() > 1 {
+            changes.keys.sort_unstable_by_key(|named| &call.args[named.argument]);
+            changes.keys.dedup_by_key(|named| named.index);
+        }
+        let (at, mut events) = (self.draft.at, std::mem::take(&mut self.draft.events));
+        let earlier_events = events.len();
+        let called = self.with_pages(|pages, _| {
+            View::run((call, function), &at, &CountedPages::new(pages, call), (&mut changes, &mut events))
         });
-        if !first.writes || calls.clone().nth(1).is_none() {
-            return Ok(Vec::new());
+        if matches!(called, Ok(Ok(_))) {
+            self.draft.apply(&call.args, &mut changes);
+        } else {
+            events.truncate(earlier_events);
+            self.draft.count_open_memory(changes.keys.iter().any(|named| named.open.get().is_some()));
         }
-        let is_small_head =
-            |it: &Entry| is_head(it.user_flags) && it.value.len() as u64 <= SERIES_CALL_BYTES_MAX;
-        let Some(head) = self.live(key)?.filter(is_small_head).map(NewEntry::from) else {
-            return Ok(Vec::new());
-        };
-        let (at, functions, mut count) = (self.draft.at, self.draft.functions, SERIES_CALLS_MAX);
-        loop {
-            let evaluated = self.with_pages(|pages, ids| {
-                let (pages, entries) =
-                    (Overlay::new(pages), BTreeMap::from([(key.clone(), Some(head.clone()))]));
-                let calls = calls.clone().take(count).map(|call| -> &Call { call });
-                Ok(View::new(first, entries, &at, &pages, ids).run_series(calls, (functions, at.now_ms)))
-            })?;
-            match evaluated.map_err(damage)? {
-                Ok(Evaluated { outcomes, writes, events }) => {
-                    self.write_all(writes);
-                    self.draft.events.extend(events);
-                    return Ok(outcomes);
-                }
-                Err(fitting) => count = fitting,
-            }
-        }
+        self.draft.events = events;
+        Ok(Outcome::Reply(called?.unwrap_or_else(|stop| Reply::Error(stop.to_string().into()))))
     }
 
     /// Runs a function that reads pages. A page that cannot be read, or is wrong, ends the transaction.
@@ -421,14 +399,14 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
         function: impl FnOnce(&dyn Source, &mut TreeIds) -> Result<T, Stop>,
     ) -> Result<Result<T, Stop>, E> {
         let (read, failure) = (RefCell::new(&mut self.read), RefCell::new(None));
-        let Draft { keys, originals, budget, footprint, ids, expected, inner_pages, .. } = &mut *self.draft;
+        let Draft { keys, originals, budget, footprint, ids, expected, cache, .. } = &mut *self.draft;
         let pages = PagesOfRun {
             keys,
             originals: originals.as_ref(),
             budget,
             footprint,
             expected: expected.as_ref(),
-            inner_pages: inner_pages.as_deref(),
+            cache: cache.as_deref(),
             read,
             failure,
         };
@@ -449,7 +427,9 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
     }
 
     fn give(&mut self, from: &Bytes, to: &Bytes, remove: bool, replace: bool) -> Result<Outcome, E> {
-        let Some(entry) = self.live(from)? else { return Ok(Outcome::Absent) };
+        let index = self.find(from)?;
+        self.draft.close(index);
+        let Some(entry) = self.draft.keys[index].entry.clone() else { return Ok(Outcome::Absent) };
         if from == to {
             return Ok(Outcome::Changed(replace));
         }

@@ -54,6 +54,8 @@ impl Failure {
 #[derive(Debug, Default)]
 pub(crate) struct Footprint {
     pub(crate) meter: Option<Arc<dyn DraftMeter>>,
+    /// Its bound without a meter.
+    pub(crate) bytes_max: Option<u64>,
     /// That of the steps that have ended.
     lasting: Cell<u64>,
     /// That of the present step, with its pages.
@@ -71,6 +73,11 @@ impl Footprint {
     /// Returns whether the meter has refused memory.
     pub(crate) fn is_short(&self) -> bool {
         self.is_short.get()
+    }
+
+    /// Returns the memory of the present step.
+    pub(crate) fn step_bytes(&self) -> u64 {
+        self.step.get()
     }
 
     /// Counts memory that lasts until the end of the step. Returns whether there is room for it.
@@ -119,6 +126,8 @@ impl Footprint {
         {
             self.is_short.set(self.is_short() || !meter.cover(bytes));
             self.covered.set(bytes);
+        } else if self.bytes_max.is_some_and(|max| bytes > max) {
+            self.is_short.set(true);
         }
         !self.is_short()
     }

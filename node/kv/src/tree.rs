@@ -3,7 +3,8 @@
 //!
 //! One tree serves all types: as a sequence (by rank, with empty keys), as a sorted map (by the bytes of its
 //! keys), or as a [map](Tree::map_get) with a cursor. Each operation reads and changes a number of pages that
-//! grows with the logarithm of the size. Changes stay in memory until the collection is saved.
+//! grows with the logarithm of the size. Changes stay in memory until the collection is stored.
+//! They copy the nodes on their path that another state of the tree has, too.
 //!
 //! Invariants: each pointer has the count, the bytes and the checksum of what is below it. A page that is
 //! absent or differs is an error, never an empty one (R4). Every method fails as the [`Source`] does, or
@@ -26,11 +27,12 @@ mod tests;
 
 use std::borrow::Cow;
 use std::cell::Cell;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::cache::InnerPages;
+pub use self::cache::PageCache;
 pub(crate) use self::edit::Unused;
 use self::edit::{Edit, Place};
 pub use self::items::Items;
@@ -42,7 +44,6 @@ pub(crate) use self::outline::relink;
 pub(crate) use self::pages::Pages;
 pub use self::pages::{Pointer, Source};
 use self::root::Root;
-pub(crate) use self::root::Shelf;
 use crate::Stop;
 use crate::budget::{EDIT_COST, ITEM_COST, page_cost};
 
@@ -53,31 +54,44 @@ pub struct Tree<'a> {
     root: Root,
     /// Of a map: whether its keys begin with a hash.
     is_hashed: bool,
-    unused: Unused,
+    unused: Option<Arc<Unused>>,
     /// Whether a key was looked up. Further lookups keep their pages in the tree.
     was_searched: Cell<bool>,
 }
 
-impl<'a> Tree<'a> {
-    pub(crate) fn empty(pages: Pages<'a>) -> Self {
-        Self {
-            pages,
-            root: Root::default(),
-            is_hashed: false,
-            unused: Unused::default(),
-            was_searched: Cell::new(false),
-        }
+/// A state of a tree between two commands.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Content {
+    root: Root,
+    is_hashed: bool,
+    unused: Option<Arc<Unused>>,
+}
+
+impl Content {
+    /// Reads what [`Tree::store`] returned; `None` if the bytes are no node.
+    pub(crate) fn decode((is_hashed, root): (bool, Bytes)) -> Option<Self> {
+        Some(Self { root: Node::decode(root)?.into(), is_hashed, unused: None })
     }
 
-    /// Opens a tree by what [`Tree::store`] returned; `None` if the bytes are no node.
-    pub(crate) fn open(pages: Pages<'a>, (is_hashed, root): (bool, Bytes)) -> Option<Self> {
-        Some(Self {
-            pages,
-            root: Node::decode(root)?.into(),
-            is_hashed,
-            unused: Unused::default(),
-            was_searched: Cell::new(false),
-        })
+    /// Returns the stored bytes of its items.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.root.totals().1
+    }
+}
+
+impl<'a> Tree<'a> {
+    #[inline]
+    pub(crate) fn of(pages: Pages<'a>, Content { root, is_hashed, unused }: Content) -> Self {
+        Self { pages, root, is_hashed, unused, was_searched: Cell::new(false) }
+    }
+
+    /// Returns its state for further commands.
+    #[inline]
+    pub(crate) fn into_content(mut self) -> Content {
+        self.root.freeze();
+        // An emptied map starts in the order of insertion again, as it does when it is stored.
+        let is_hashed = self.is_hashed && !self.is_empty();
+        Content { root: self.root, is_hashed, unused: self.unused }
     }
 
     /// Returns the number of its items.
@@ -122,41 +136,52 @@ impl<'a> Tree<'a> {
         self.pages.source.reserve_memory(2 * (key.len() + value.len()) as u64 + 8)
     }
 
-    /// Returns the leaf that may have a key. `passed` gets the children before those on the way.
-    fn leaf_for(&self, key: &[u8], mut passed: impl FnMut(&[node::Slot])) -> Result<Cow<'_, Leaf>, Stop> {
-        self.pages.source.spend(EDIT_COST / 2)?;
+    /// Calls `read` with the leaf that may have a key. `passed` gets the children before those on the way.
+    fn search<T>(
+        &self,
+        key: &[u8],
+        mut passed: impl FnMut(&[node::Slot]),
+        read: impl Fn(&Leaf) -> T,
+    ) -> Result<T, Stop> {
+        let source = self.pages.source;
+        source.spend(EDIT_COST / 2)?;
         let mut child_in = |inner: &node::Inner| {
             let index = inner.child_for(key);
             passed(&inner.slots[..index]);
             index
         };
         let mut node = &*self.root;
-        loop {
+        let mut pointer = loop {
             let inner = match node {
-                Node::Leaf(leaf) => return Ok(Cow::Borrowed(leaf)),
+                Node::Leaf(leaf) => return Ok(read(leaf)),
                 Node::Inner(inner) => inner,
             };
             let index = child_in(inner);
             // A child in memory may have unsaved changes.
-            if inner.height() > 1
-                && inner.slots[index].node.get().is_none()
+            if inner.slots[index].node.get().is_none()
                 && !self.was_searched.replace(true)
-                && let Some(cache) = self.pages.source.inner_pages()
+                && source.only_reads()
+                && source.cache().is_some()
             {
-                let mut pointer = inner.pointer(index);
-                while pointer.height > 0 {
-                    pointer = cache.search(&self.pages, pointer, |inner| inner.pointer(child_in(inner)))?;
-                }
-                let Node::Leaf(leaf) = self.pages.read(Some(pointer))? else { return Err(Stop::Damaged) };
-                return Ok(Cow::Owned(leaf));
+                break inner.pointer(index);
             }
             node = self.pages.child(inner, index)?;
+        };
+        loop {
+            let below = self.pages.look(pointer, |node| match node {
+                Node::Leaf(leaf) => ControlFlow::Break(read(leaf)),
+                Node::Inner(inner) => ControlFlow::Continue(inner.pointer(child_in(inner))),
+            });
+            pointer = match below? {
+                ControlFlow::Break(found) => return Ok(found),
+                ControlFlow::Continue(below) => below,
+            };
         }
     }
 
     /// Returns the leaf of a rank, and the rank of its first item. Does not keep the leaf: a walk through all
     /// items must not hold them all.
-    fn leaf_at(&self, rank: u64) -> Result<(u64, Cow<'_, Leaf>), Stop> {
+    fn leaf_at(&self, rank: u64, is_walk: bool) -> Result<(u64, Cow<'_, Leaf>), Stop> {
         let (mut node, mut rest) = (&*self.root, rank);
         loop {
             let inner = match node {
@@ -165,7 +190,7 @@ impl<'a> Tree<'a> {
             };
             let (index, within) = inner.child_at(rest);
             if inner.height() == 1 && inner.slots[index].node.get().is_none() {
-                let Node::Leaf(leaf) = self.pages.read(Some(inner.pointer(index)))? else {
+                let Node::Leaf(leaf) = self.pages.read(Some(inner.pointer(index)), is_walk)? else {
                     return Err(Stop::Damaged);
                 };
                 return Ok((rank - within, Cow::Owned(leaf)));
@@ -195,15 +220,15 @@ impl<'a> Tree<'a> {
 
     /// Returns the value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Stop> {
-        let leaf = self.leaf_for(key, |_| {})?;
-        Ok(leaf.search(key).ok().and_then(|index| leaf.value(index)))
+        self.search(key, |_| {}, |leaf| leaf.search(key).ok().and_then(|index| leaf.value(index)))
     }
 
     /// Returns the number of the items whose keys are lower than this one.
     pub fn rank(&self, key: &[u8]) -> Result<u64, Stop> {
         let mut first = 0;
-        let leaf = self.leaf_for(key, |before| first += before.iter().map(|slot| slot.count).sum::<u64>())?;
-        Ok(first + leaf.search(key).unwrap_or_else(|index| index) as u64)
+        let passed = |before: &[node::Slot]| first += before.iter().map(|slot| slot.count).sum::<u64>();
+        let within = self.search(key, passed, |leaf| leaf.search(key).unwrap_or_else(|index| index))?;
+        Ok(first + within as u64)
     }
 
     fn edit(
@@ -212,13 +237,22 @@ impl<'a> Tree<'a> {
         mut change: impl FnMut(&mut Leaf, Result<usize, usize>) -> Option<usize>,
     ) -> Result<(), Stop> {
         self.pages.source.spend(EDIT_COST)?;
+        if let Place::Key(key) = place
+            && self.root.is_shared()
+        {
+            // Later commands then find these pages, also if this one changes nothing and is not saved.
+            let mut node = &*self.root;
+            while let Node::Inner(inner) = node {
+                node = self.pages.child(inner, inner.child_for(key))?;
+            }
+        }
         Edit { pages: self.pages, unused: &mut self.unused }.at(&mut self.root, place, &mut change)
     }
 
     /// Sets the value of a key, and returns the former one.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Bytes>, Stop> {
         self.keep_item(key, value)?;
-        let (mut former, home) = (None, self.root.home.take());
+        let mut former = None;
         self.edit(Place::Key(key), |leaf, found| {
             former = found.ok().and_then(|index| leaf.former_value(index));
             if former.as_deref() != Some(value) {
@@ -229,7 +263,6 @@ impl<'a> Tree<'a> {
             }
             found.err()
         })?;
-        self.root.home = home.filter(|_| former.as_deref() == Some(value) && self.unused.is_empty());
         Ok(former)
     }
 
@@ -244,12 +277,14 @@ impl<'a> Tree<'a> {
     }
 
     fn take(&mut self, place: Place<'_>) -> Result<Option<Item>, Stop> {
-        let (mut taken, home) = (None, self.root.home.take());
+        if self.is_empty() {
+            return Ok(None);
+        }
+        let mut taken = None;
         self.edit(place, |leaf, found| {
             taken = found.ok().and_then(|index| leaf.remove(index));
             None
         })?;
-        self.root.home = home.filter(|_| taken.is_none() && self.unused.is_empty());
         Ok(taken)
     }
 
@@ -289,8 +324,8 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the pages that it has stopped using since the last call.
-    pub(crate) fn take_unused(&mut self) -> Unused {
-        std::mem::take(&mut self.unused)
+    pub(crate) fn take_unused(&mut self) -> Option<Unused> {
+        self.unused.take().map(Arc::unwrap_or_clone)
     }
 
     /// Adds the pages that have changed to `written`, by number, and returns what the head keeps of the tree.
@@ -300,7 +335,7 @@ impl<'a> Tree<'a> {
         allocate: &mut dyn FnMut() -> u64,
         written: &mut Vec<(u64, Bytes)>,
     ) -> (bool, Bytes) {
-        (self.is_hashed && !self.is_empty(), store(std::mem::take(&mut *self.root), allocate, written))
+        (self.is_hashed && !self.is_empty(), store(&self.pages, &mut self.root.take(), allocate, written))
     }
 
     /// Reads all pages, and checks that the keys are in order and are found.
@@ -319,24 +354,30 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// Stores the changed nodes below a node, and returns its bytes.
-fn store(mut node: Node, allocate: &mut dyn FnMut() -> u64, written: &mut Vec<(u64, Bytes)>) -> Bytes {
-    if let Node::Inner(inner) = &mut node {
+/// Stores the changed nodes below a node, and returns its bytes. It is then as if it were read from these.
+fn store(
+    pages: &Pages<'_>,
+    node: &mut Node,
+    allocate: &mut dyn FnMut() -> u64,
+    written: &mut Vec<(u64, Bytes)>,
+) -> Bytes {
+    if let Node::Inner(inner) = node {
         for index in 0..inner.slots.len() {
             let slot = &mut inner.slots[index];
-            let Some(child) = slot.is_changed.then(|| slot.node.take()).flatten() else { continue };
-            let (page, is_stored, old) =
-                (store(*child, allocate, written), slot.is_stored, inner.pointer(index));
-            let new = Pointer {
-                number: if is_stored { old.number } else { allocate() },
-                checksum: checksum(&page),
-                ..old
-            };
+            let Some(child) = slot.node.take().filter(|_| slot.is_changed) else { continue };
+            let (mut child, was_stored) = (Arc::unwrap_or_clone(child), slot.is_stored);
+            (slot.is_changed, slot.is_stored) = (false, true);
+            let (page, old) = (store(pages, &mut child, allocate, written), inner.pointer(index));
+            let number = if was_stored { old.number } else { allocate() };
+            let new = Pointer { number, checksum: checksum(&page), ..old };
             inner.repoint(index, &new);
-            if !is_stored || new != old {
-                written.push((new.number, page));
+            if !was_stored || new != old {
+                written.push((number, page));
+                if let Some(cache) = pages.source.cache() {
+                    cache.update(pages.id, new, child);
+                }
             }
         }
     }
-    node.into_bytes()
+    node.page()
 }

@@ -4,20 +4,17 @@
 //! call does not name, writes of a call that only reads, and work beyond the limits of one command.
 
 mod equivalent;
-pub(crate) mod series;
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use caskade_engine::Flaw;
-use caskade_engine::spaces::TreeId;
-use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::series::Series;
 use super::budget::{EDIT_COST, page_cost, sized};
 use super::call::{Call, Tuning};
-use super::collection::{Collection, Kind, Source, Writes};
+use super::collection::{Collection, Kind, Open, PageCache, Source, Writes};
 use super::event::{Event, KeyEvent};
 use super::expiry::Correction;
 use super::footprint::ELEMENT_BYTES;
@@ -25,7 +22,6 @@ use super::limit::shrunk;
 use super::outcome::{ActionError, NewEntry, Reply};
 use super::paged;
 use super::stop::Stop;
-use crate::tree::InnerPages;
 
 /// Upper bound of the elements that one command returns, or stores as its result.
 pub const ELEMENTS_MAX: u64 = 1 << 24;
@@ -38,44 +34,28 @@ pub type Function = fn(&[Bytes], &mut View<'_>) -> Result<Reply, Stop>;
 /// The lookup of a [`Function`] by the lower-case name of its command.
 pub type Functions = fn(&[u8]) -> Option<Function>;
 
-/// Draws the ids of new trees.
-#[derive(Debug)]
-pub(super) struct TreeIds {
-    /// A number that no other evaluation has whose records are written.
-    origin: u128,
-    drawn: u64,
-}
-
-impl TreeIds {
-    pub(super) fn new(origin: u128) -> Self {
-        Self { origin, drawn: 0 }
-    }
-
-    pub(super) fn draw(&mut self) -> TreeId {
-        self.drawn += 1;
-        xxh3_128_with_seed(&self.origin.to_le_bytes(), self.drawn)
-    }
-}
-
-/// The pages of a call: those that it has written, over those of its transaction.
-pub(super) struct Overlay<'a> {
+/// The pages of a call. It counts those that the call reads.
+pub(super) struct CountedPages<'a> {
     below: &'a dyn Source,
-    /// Records that are no keys of clients.
-    written: RefCell<BTreeMap<Bytes, Option<NewEntry>>>,
+    only_reads: bool,
     read_bytes: Cell<u64>,
     /// Whether the present reads keep nothing, and so do not count.
     is_searching: Cell<bool>,
 }
 
-impl<'a> Overlay<'a> {
-    pub(super) fn new(below: &'a dyn Source) -> Self {
-        Self { below, written: RefCell::default(), read_bytes: Cell::new(0), is_searching: Cell::new(false) }
+impl<'a> CountedPages<'a> {
+    pub(super) fn new(below: &'a dyn Source, call: &Call) -> Self {
+        Self { below, only_reads: !call.writes, read_bytes: Cell::new(0), is_searching: Cell::new(false) }
     }
 }
 
-impl Source for Overlay<'_> {
-    fn inner_pages(&self) -> Option<&InnerPages> {
-        self.below.inner_pages()
+impl Source for CountedPages<'_> {
+    fn cache(&self) -> Option<&PageCache> {
+        self.below.cache()
+    }
+
+    fn only_reads(&self) -> bool {
+        self.only_reads
     }
 
     fn reads_batches(&self) -> bool {
@@ -99,9 +79,6 @@ impl Source for Overlay<'_> {
     }
 
     fn page(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
-        if let Some(written) = self.written.borrow().get(key) {
-            return Ok(written.as_ref().map(|entry| entry.value.clone()));
-        }
         // Checked before the read, so that an element of any size can be read.
         if self.read_bytes.get() > shrunk(PAGES_READ_BYTES_MAX) {
             return Err(Stop::too_large());
@@ -116,67 +93,63 @@ impl Source for Overlay<'_> {
     }
 }
 
+/// A key that a call names.
+#[derive(Debug)]
+pub(super) struct Named {
+    /// The place of its key among the arguments.
+    pub(super) argument: usize,
+    /// Its index in the draft.
+    pub(super) index: usize,
+    /// `None`: the key is absent.
+    pub(super) entry: Option<NewEntry>,
+    pub(super) open: OnceCell<Arc<Open>>,
+    pub(super) is_written: bool,
+}
+
+/// The keys of a call, and what its function has done to them.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// Each key once, in ascending order.
+    pub(super) keys: SmallVec<Named, 2>,
+    /// The places of the written ones, in the order of their first writes.
+    pub(super) written: SmallVec<usize, 2>,
+    /// The removals of the pages and alarms of collections that have ended.
+    pub(super) removed: Writes,
+}
+
 /// The keys of a call, with the changes of its function.
 pub struct View<'a> {
     call: &'a Call,
     now_ms: u64,
     correction: Correction,
     value_bytes_max: u64,
-    pages: &'a Overlay<'a>,
-    ids: &'a mut TreeIds,
-    /// `None`: the key is absent.
-    entries: BTreeMap<Bytes, Option<NewEntry>>,
-    written: Vec<Bytes>,
-    events: Vec<KeyEvent>,
+    pages: &'a CountedPages<'a>,
+    changes: &'a mut Changes,
+    events: &'a mut Vec<KeyEvent>,
     /// Number of the random numbers so far.
     draws: u64,
-    series: Option<Box<Series<'a>>>,
 }
 
 impl std::fmt::Debug for View<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("View").field("entries", &self.entries).finish_non_exhaustive()
+        f.debug_struct("View").field("changes", &self.changes).finish_non_exhaustive()
     }
 }
 
 impl<'a> View<'a> {
-    /// Creates the view of a call on the live states of its keys.
-    pub(super) fn new(
-        call: &'a Call,
-        entries: BTreeMap<Bytes, Option<NewEntry>>,
+    /// Runs the function of a call on the live states of its keys. If it stops, `changes` and the new
+    /// `events` must be dropped.
+    pub(super) fn run(
+        (call, function): (&'a Call, Function),
         at: &super::At,
-        pages: &'a Overlay<'a>,
-        ids: &'a mut TreeIds,
-    ) -> Self {
-        let (now_ms, value_bytes_max) = (call.time_ms(at.now_ms), at.value_bytes_max);
-        let (correction, (written, events, draws, series)) = (at.correction, Default::default());
-        Self {
-            call,
-            now_ms,
-            correction,
-            value_bytes_max,
-            pages,
-            ids,
-            entries,
-            written,
-            events,
-            draws,
-            series,
-        }
-    }
-
-    /// Runs the function of its call.
-    pub(super) fn run(&mut self, function: Function) -> Result<Reply, Stop> {
-        self.pages.spend(self.call.args.len() as u64 * sized(EDIT_COST, 0))?;
-        function(&self.call.args, self)
-    }
-
-    /// Returns the final states of the changed records, keys of clients first, and the events.
-    pub(super) fn end(mut self) -> (Writes, Vec<KeyEvent>) {
-        let mut writes: Writes =
-            self.written.iter().filter_map(|key| self.entries.remove_entry(key)).collect();
-        writes.extend(self.pages.written.take());
-        (writes, self.events)
+        pages: &'a CountedPages<'a>,
+        (changes, events): (&'a mut Changes, &'a mut Vec<KeyEvent>),
+    ) -> Result<Reply, Stop> {
+        pages.spend(call.args.len() as u64 * sized(EDIT_COST, 0))?;
+        let (now_ms, correction, value_bytes_max) =
+            (call.time_ms(at.now_ms), at.correction, at.value_bytes_max);
+        let mut view = Self { call, now_ms, correction, value_bytes_max, pages, changes, events, draws: 0 };
+        function(&call.args, &mut view)
     }
 
     /// Returns cluster time, in milliseconds since 1970. It stands still during a command.
@@ -207,18 +180,21 @@ impl<'a> View<'a> {
     }
 
     /// Returns the record of a key of any type; `None` if it is absent, or had expired when the command
-    /// began.
+    /// began. The value of a collection may be empty: [`View::open`] has its content.
     ///
     /// # Errors
     /// The view lacks the key.
     pub fn get(&self, key: &Bytes) -> Result<Option<&NewEntry>, Stop> {
-        self.check_all_stored()?;
-        self.stored(key)
+        Ok(self.changes.keys[self.place(key)?].entry.as_ref())
     }
 
-    /// Returns the record of a key. In a series, the value of a head may be outdated.
-    fn stored(&self, key: &Bytes) -> Result<Option<&NewEntry>, Stop> {
-        self.entries.get(key).map(Option::as_ref).ok_or_else(|| Stop::Missing(key.clone()))
+    #[inline]
+    fn place(&self, key: &Bytes) -> Result<usize, Stop> {
+        let found = self.changes.keys.binary_search_by(|named| {
+            let name = &self.call.args[named.argument];
+            if std::ptr::eq(name, key) { std::cmp::Ordering::Equal } else { name.cmp(key) }
+        });
+        found.map_err(|_| Stop::Missing(key.clone()))
     }
 
     /// Returns the record of a string.
@@ -265,12 +241,18 @@ impl<'a> View<'a> {
     /// # Errors
     /// The view lacks the key, or it has another type.
     pub fn open(&self, key: &Bytes, kind: Kind) -> Result<Option<Collection<'a>>, Stop> {
-        match self.stored(key)? {
-            None => Ok(None),
-            Some(entry) if entry.user_flags != kind.flags() => Err(Stop::wrong_type()),
-            Some(_) if let Some(unsaved) = self.open_unsaved() => unsaved.map(Some),
-            Some(entry) => Collection::open(key, entry, self.pages, self.tuning().page_bytes).map(Some),
+        let Named { entry, open, .. } = &self.changes.keys[self.place(key)?];
+        let Some(entry) = entry else { return Ok(None) };
+        if entry.user_flags != kind.flags() {
+            return Err(Stop::wrong_type());
         }
+        let open = match open.get() {
+            Some(open) => Open::clone(open),
+            // A change would have to copy the nodes that the view keeps.
+            None if self.call.writes => Open::of_head(key, entry)?,
+            None => Open::of_head(key, entry).inspect(|it| drop(open.set(Arc::new(it.clone()))))?,
+        };
+        Ok(Some(open.lend((key, entry.expiry_ms), self.pages, self.tuning().page_bytes)))
     }
 
     /// Opens the collection of a key, or an empty one if the key is absent.
@@ -302,31 +284,24 @@ impl<'a> View<'a> {
     /// # Errors
     /// The view lacks the key.
     pub fn save_expired(&mut self, collection: Collection<'_>, events: &[Event]) -> Result<(), Stop> {
-        let (key, has_ended) = (collection.key().clone(), collection.has_ended());
-        let stored = self.stored(&key)?.map(|entry| (entry.user_flags, entry.expiry_ms));
-        let is_new = stored.is_none();
+        let (place, has_ended) = (self.place(collection.key())?, collection.has_ended());
+        let is_new = self.changes.keys[place].entry.is_none();
         if is_new && has_ended {
             return Ok(());
         }
         let (new, ended) = (is_new.then_some(&Event::New), has_ended.then_some(&Event::Delete));
-        new.into_iter().chain(events).chain(ended).for_each(|event| self.notify(&key, *event));
-        let may_wait = !has_ended && stored == Some((collection.kind().flags(), collection.expiry_ms));
-        self.keep_or_write(collection, may_wait)
-    }
-
-    fn write_collection(&mut self, collection: Collection<'_>) {
-        let pages = self.write_head(collection);
-        self.pages.written.borrow_mut().extend(pages);
-    }
-
-    /// Writes the head of a collection, and returns its other records.
-    fn write_head(&mut self, collection: Collection<'_>) -> Writes {
-        let of_key = Flaw::TreeIdOfKey.is_planted().then(|| xxh3_128_with_seed(collection.key(), 0));
-        let mut writes = collection.finish(|| of_key.unwrap_or_else(|| self.ids.draw()));
-        if let Some((key, head)) = writes.pop() {
-            self.write(&key, head);
+        new.into_iter().chain(events).chain(ended).for_each(|event| self.notify(collection.key(), *event));
+        if has_ended {
+            // It has no page, and so needs no id. The last record is its head.
+            self.changes.removed.append(&mut collection.finish(|| 0));
+            self.changes.removed.pop();
+            self.write(place, None);
+        } else {
+            let (user_flags, expiry_ms) = (collection.kind().flags(), collection.expiry_ms);
+            self.write(place, Some(NewEntry { value: Bytes::new(), user_flags, expiry_ms }));
+            self.changes.keys[place].open = Arc::new(Open::of_changed(collection)).into();
         }
-        writes
+        Ok(())
     }
 
     /// Writes a string, and notes [`Event::New`] if its key was absent.
@@ -341,7 +316,7 @@ impl<'a> View<'a> {
             self.notify(key, Event::New);
         }
         self.check_may_write()?;
-        self.write(key, Some(entry));
+        self.write(self.place(key)?, Some(entry));
         Ok(())
     }
 
@@ -353,7 +328,7 @@ impl<'a> View<'a> {
         let is_present = self.get(key)?.is_some();
         if is_present {
             self.check_may_write()?;
-            self.write(key, None);
+            self.write(self.place(key)?, None);
         }
         Ok(is_present)
     }
@@ -368,8 +343,11 @@ impl<'a> View<'a> {
         if self.call.writes { Ok(()) } else { Err(text.into()) }
     }
 
-    fn write(&mut self, key: &Bytes, entry: Option<NewEntry>) {
-        self.entries.insert(key.clone(), entry);
-        self.written.push(key.clone());
+    fn write(&mut self, place: usize, entry: Option<NewEntry>) {
+        let named = &mut self.changes.keys[place];
+        (named.entry, named.open) = (entry, OnceCell::new());
+        if !std::mem::replace(&mut named.is_written, true) {
+            self.changes.written.push(place);
+        }
     }
 }

@@ -15,7 +15,7 @@ use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::{PARTITIONS, partition_of};
 use caskade_engine::spaces::{Space, alarm_key, is_alarm, is_internal, is_receipt, space_of};
 use caskade_engine::{ReadError, Record};
-use caskade_kv::collection::InnerPages;
+use caskade_kv::collection::PageCache;
 use caskade_kv::{
     Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, TransactionId, TwoPhase,
     is_head,
@@ -251,8 +251,8 @@ impl Surroundings for Here<'_> {
         STAGE_TIMEOUTS * self.shared.live.request_timeout_ms()
     }
 
-    fn inner_pages(&self) -> Option<Arc<InnerPages>> {
-        Some(Arc::clone(&self.shared.inner_pages))
+    fn page_cache(&self) -> Option<Arc<PageCache>> {
+        Some(Arc::clone(&self.shared.memory.page_cache))
     }
 
     fn functions(&self) -> Functions {

@@ -1,7 +1,7 @@
 //! Gives a primary that executes a request access to its node's store, lease, clocks and limits.
 
 use caskade_engine::Record;
-use caskade_kv::collection::InnerPages;
+use caskade_kv::collection::PageCache;
 use caskade_kv::{Action, EventClasses, Failure, Functions, Outcome};
 
 use super::capacity::Gate;
@@ -119,7 +119,7 @@ pub(crate) trait Surroundings {
     fn functions(&self) -> Functions;
 
     /// Returns this node's cache of pages.
-    fn inner_pages(&self) -> Option<std::sync::Arc<InnerPages>> {
+    fn page_cache(&self) -> Option<std::sync::Arc<PageCache>> {
         None
     }
 

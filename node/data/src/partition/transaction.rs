@@ -68,9 +68,7 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         let at = self.next_at(now);
         let mut draft = Draft::new(at.version.into(), node.functions(), at);
         draft.divides_strings = true;
-        if !transaction.writes() {
-            draft.inner_pages = node.inner_pages();
-        }
+        draft.cache = node.page_cache();
         draft.set_budget(budget.unwrap_or(UNMOVED_COST_MAX));
         let meter = node.meter();
         if let Some(meter) = meter.clone() {

@@ -20,6 +20,7 @@ use caskade_base::pool::kept::Kept;
 use caskade_cluster::state::ClusterState;
 use caskade_cluster::state::events::Severity;
 use caskade_engine::replicated::Store;
+use caskade_kv::collection::PageCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -36,6 +37,8 @@ const USABLE_PERCENT: u64 = 90;
 /// Percentage and bytes that the pool has at least, so that a full node still reads and deletes.
 const POOL_PERCENT_MIN: u64 = 8;
 const POOL_BYTES_MIN: u64 = 4 << 20;
+/// Part of the pool's size that the decoded pages of collections may have.
+const CACHE_PARTS: u64 = 32;
 /// Size of a pool that can read a value or change its expiry, as a multiple of the value.
 const VALUE_COPIES: u64 = 4;
 /// Upper bound of that size in percent. A value that needs more was accepted under a higher limit.
@@ -59,6 +62,8 @@ pub struct Memory {
     notices: Notices,
     pool: Arc<Pool>,
     kept: Arc<Kept>,
+    /// It counts as lasting memory, so the pool shrinks by its size.
+    pub(crate) page_cache: Arc<PageCache>,
     own: Mutex<Gauge>,
     /// The nodes that are short of memory, this one included.
     short: Mutex<BTreeMap<NodeId, MemoryState>>,
@@ -178,6 +183,7 @@ impl Memory {
             notices: notices.clone(),
             pool: Arc::clone(pool),
             kept: Arc::clone(kept),
+            page_cache: Arc::new(PageCache::new(pool.size() / CACHE_PARTS)),
             own: Mutex::default(),
             short: Mutex::default(),
             has_full: AtomicBool::default(),
@@ -213,11 +219,12 @@ impl Memory {
             let mut own = self.own.lock();
             own.note_growth(limit, records, Instant::now());
             let socket_bytes = own.socket_bytes;
-            own.note_counted(socket_bytes + self.kept.bytes());
+            own.note_counted(socket_bytes + self.kept.bytes() + self.page_cache.bytes());
             let lasting = own.lasting(resident + socket_bytes, self.pool.take_peak(), records);
             self.pool.resize(own.divide(limit, (lasting, records), value_bytes));
             (own.is_tight(), own.spared_bytes)
         };
+        self.page_cache.resize(self.pool.size() / CACHE_PARTS);
         let Pressure { memory_state, memory_used_bytes, .. } = self.own();
         self.note(self.node, memory_state);
         self.engine.set_memory_short(is_tight || memory_state >= MemoryState::Full);

@@ -86,7 +86,6 @@ use caskade_cluster::state::events::Severity;
 use caskade_cluster::state::standing::{STANDING_NOTE, Standing};
 use caskade_cluster::state::{Change, ClusterState};
 use caskade_kv::Functions;
-use caskade_kv::collection::InnerPages;
 
 use self::metadata::read_metadata;
 use crate::partition::{SEQUENCE_MAX, version};
@@ -178,7 +177,6 @@ pub(crate) struct Shared {
     /// See [`Emptied::receipts_until_ms`](caskade_cluster::state::emptied::Emptied::receipts_until_ms).
     pub(crate) dropped_receipts_until_ms: AtomicU64,
     pub(crate) readers: Readers,
-    pub(crate) inner_pages: Arc<InnerPages>,
     /// Counts of the operations on the keys that this node is primary of.
     pub(crate) heat: Heat,
     pub(crate) ack_times: AckTimes,
@@ -234,7 +232,6 @@ impl Shared {
             expired_keys: AtomicU64::default(),
             dropped_receipts_until_ms: AtomicU64::default(),
             readers: Readers::new(&host),
-            inner_pages: Arc::default(),
             heat: Heat::default(),
             ack_times: AckTimes::default(),
             background: engine.budget().whole().part(0),

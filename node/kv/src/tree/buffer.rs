@@ -81,13 +81,15 @@ impl Buffer {
         added
     }
 
-    /// Returns the bytes for a record.
-    pub(super) fn into_bytes(self) -> Bytes {
-        match self {
-            Self::Shared(bytes) => bytes,
-            Self::Own(own) if own.capacity() - own.len() <= SHORT_BYTES => own.into(),
-            Self::Own(own) => own.into_boxed_slice().into(),
-        }
+    /// Ends the changes in place, so that copies and slices share its bytes. Returns these.
+    pub(super) fn freeze(&mut self) -> Bytes {
+        let bytes = match self {
+            Self::Shared(bytes) => return bytes.clone(),
+            Self::Own(own) if own.capacity() - own.len() <= SHORT_BYTES => Bytes::from(std::mem::take(own)),
+            Self::Own(own) => std::mem::take(own).into_boxed_slice().into(),
+        };
+        *self = Self::Shared(bytes.clone());
+        bytes
     }
 }
 

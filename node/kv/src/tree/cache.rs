@@ -1,66 +1,127 @@
-//! Keeps decoded inner pages for lookups of single items.
+//! Keeps the decoded pages that a node uses again and again.
 //!
 //! Invariant: an entry is found only by a pointer with its checksum and totals, so no write has to remove it.
+//! A page enters at its second miss in a row of its place. So a key that exceeds the cache displaces little.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use caskade_engine::spaces::{TreeId, page_key};
+use caskade_engine::spaces::TreeId;
 
-use super::node::{Inner, Node};
-use super::pages::{Pages, Pointer};
-use crate::Stop;
-use crate::budget::page_cost;
+use super::node::Node;
+use super::pages::Pointer;
 
-/// Number of the entries. Each page has one place among them.
-const CACHED_PAGES: usize = 1024;
+/// Upper bound of the places. Each page has one among them.
+const CACHED_PAGES_MAX: usize = 1 << 14;
 /// Upper bound of the bytes of a cached page.
 const CACHED_BYTES_MAX: usize = 4 << 10;
+/// Memory of an entry with a leaf of the usual size.
+const USUAL_BYTES: u64 = 2 << 10;
 
 #[derive(Debug)]
 struct Cached {
     id: TreeId,
     pointer: Pointer,
-    bytes: usize,
-    inner: Inner,
+    node: Node,
 }
 
-/// The inner pages that one node has read lately.
-#[derive(Debug)]
-pub struct InnerPages(Box<[Mutex<Option<Box<Cached>>>]>);
-
-impl Default for InnerPages {
-    fn default() -> Self {
-        Self((0..CACHED_PAGES).map(|_| Mutex::default()).collect())
+impl Cached {
+    fn memory_bytes(&self) -> u64 {
+        (size_of::<Self>() + self.node.memory_bytes()) as u64
     }
 }
 
-impl InnerPages {
-    /// Calls `search` with the inner node that a pointer names. It costs the same budget if it is cached.
-    pub(super) fn search<T>(
-        &self,
-        pages: &Pages<'_>,
-        pointer: Pointer,
-        search: impl FnOnce(&Inner) -> T,
-    ) -> Result<T, Stop> {
-        let name =
-            (pages.id ^ pages.id >> 64) as u64 ^ pointer.number << 20 ^ u64::from(pages.partition) << 10;
-        let place = &self.0[xxhash_rust::xxh3::xxh3_64(&name.to_le_bytes()) as usize % CACHED_PAGES];
-        let lock = || place.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = lock().as_ref().filter(|it| it.id == pages.id && it.pointer == pointer) {
-            pages.source.spend(page_cost(cached.bytes))?;
-            return Ok(search(&cached.inner));
+#[derive(Debug, Default)]
+struct Place {
+    cached: Option<Box<Cached>>,
+    /// The name of the page that was last missed here, unless a hit has followed.
+    missed: Option<usize>,
+}
+
+/// The decoded pages of one node.
+#[derive(Debug)]
+pub struct PageCache {
+    places: OnceLock<Box<[Mutex<Place>]>>,
+    bytes: AtomicU64,
+    bytes_max: AtomicU64,
+    /// Counts the places that it has emptied to make room.
+    hand: AtomicUsize,
+}
+
+/// Ids are hashes. The pages of one tree get neighbouring places, and so do not displace each other.
+fn name_of(id: TreeId, pointer: &Pointer) -> usize {
+    (id as usize).wrapping_add(pointer.number as usize)
+}
+
+impl PageCache {
+    /// Creates a cache that may have so much memory.
+    pub fn new(bytes_max: u64) -> Self {
+        Self { places: OnceLock::new(), bytes: 0.into(), bytes_max: bytes_max.into(), hand: 0.into() }
+    }
+
+    /// Returns the memory of its entries.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
+    /// Changes the memory that it may have.
+    pub fn resize(&self, bytes_max: u64) {
+        self.bytes_max.store(bytes_max, Relaxed);
+        self.trim();
+    }
+
+    fn trim(&self) {
+        while self.bytes() > self.bytes_max.load(Relaxed) {
+            self.set(&mut self.lock(self.hand.fetch_add(1, Relaxed) % CACHED_PAGES_MAX), None);
         }
-        let page = pages.source.page(&page_key(pages.partition, pages.id, pointer.number).into())?;
-        let page = page.ok_or(Stop::Damaged)?;
-        let bytes = page.len();
-        // A copy, because the page may share the memory of a larger read.
-        let page = if bytes <= CACHED_BYTES_MAX { Bytes::copy_from_slice(&page) } else { page };
-        let Some(Node::Inner(inner)) = pointer.node_of(page) else { return Err(Stop::Damaged) };
-        let found = search(&inner);
-        if bytes <= CACHED_BYTES_MAX {
-            *lock() = Some(Box::new(Cached { id: pages.id, pointer, bytes, inner }));
+    }
+
+    fn lock(&self, index: usize) -> MutexGuard<'_, Place> {
+        let places = self.places.get_or_init(|| (0..CACHED_PAGES_MAX).map(|_| Mutex::default()).collect());
+        places[index].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The places in use are a power of two, so that a small change of the size moves no page.
+    fn place(&self, name: usize) -> MutexGuard<'_, Place> {
+        let places = (self.bytes_max.load(Relaxed) / USUAL_BYTES).clamp(1, CACHED_PAGES_MAX as u64);
+        self.lock(name & ((1 << places.ilog2()) - 1))
+    }
+
+    fn set(&self, place: &mut Place, cached: Option<Cached>) {
+        self.bytes.fetch_add(cached.as_ref().map_or(0, Cached::memory_bytes), Relaxed);
+        let former = std::mem::replace(&mut place.cached, cached.map(Box::new));
+        self.bytes.fetch_sub(former.map_or(0, |it| it.memory_bytes()), Relaxed);
+    }
+
+    /// Calls `read` with the node that a pointer names, if it has that node.
+    pub(super) fn look<T>(&self, id: TreeId, pointer: &Pointer, read: impl FnOnce(&Node) -> T) -> Option<T> {
+        let place = &mut *self.place(name_of(id, pointer));
+        let cached = place.cached.as_ref().filter(|it| it.id == id && it.pointer == *pointer)?;
+        place.missed = None;
+        Some(read(&cached.node))
+    }
+
+    /// Notes a miss of a page that fits its pointer.
+    pub(super) fn offer(&self, id: TreeId, pointer: Pointer, page: &[u8]) {
+        let name = name_of(id, &pointer);
+        if page.len() <= CACHED_BYTES_MAX && self.place(name).missed.replace(name) == Some(name) {
+            // A copy, because the page may share the memory of a larger read.
+            let cached = Node::decode(Bytes::copy_from_slice(page)).map(|node| Cached { id, pointer, node });
+            self.set(&mut self.place(name), cached);
+            self.trim();
         }
-        Ok(found)
+    }
+
+    /// Takes the new content of a page, if it has an older one.
+    pub(super) fn update(&self, id: TreeId, pointer: Pointer, node: Node) {
+        let mut place = self.place(name_of(id, &pointer));
+        if place.cached.as_ref().is_some_and(|it| it.id == id && it.pointer.number == pointer.number) {
+            let fits = node.page_len() <= CACHED_BYTES_MAX;
+            self.set(&mut place, fits.then_some(Cached { id, pointer, node }));
+            drop(place);
+            self.trim();
+        }
     }
 }

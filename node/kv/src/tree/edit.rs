@@ -4,6 +4,7 @@
 //! nodes on its path, and their neighbours at most.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::leaf::Leaf;
 use super::node::{Child, Growth, Inner, Node, Separator};
@@ -38,7 +39,7 @@ impl Place<'_> {
 type Change<'c> = dyn FnMut(&mut Leaf, Result<usize, usize>) -> Option<usize> + 'c;
 
 /// The pages that a tree no longer uses.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Unused {
     /// Numbers of single pages.
     pub(crate) pages: Vec<u64>,
@@ -46,24 +47,10 @@ pub(crate) struct Unused {
     pub(crate) subtrees: Vec<Pointer>,
 }
 
-impl Unused {
-    pub(super) fn is_empty(&self) -> bool {
-        self.pages.is_empty() && self.subtrees.is_empty()
-    }
-
-    #[inline]
-    pub(super) fn append(&mut self, other: &mut Self) {
-        if !other.is_empty() {
-            self.pages.append(&mut other.pages);
-            self.subtrees.append(&mut other.subtrees);
-        }
-    }
-}
-
 /// One change of a tree.
 pub(super) struct Edit<'e, 'a> {
     pub(super) pages: Pages<'a>,
-    pub(super) unused: &'e mut Unused,
+    pub(super) unused: &'e mut Option<Arc<Unused>>,
 }
 
 impl Edit<'_, '_> {
@@ -158,8 +145,8 @@ impl Edit<'_, '_> {
     /// Gives up a subtree.
     fn discard(&mut self, mut child: Child, height: u8) -> Result<(), Stop> {
         if height > 1 {
-            if !child.is_changed && self.unused.pages.len() >= FREED_MAX {
-                self.unused.subtrees.extend(child.pointer(height));
+            if !child.is_changed && self.unused().pages.len() >= FREED_MAX {
+                self.unused().subtrees.extend(child.pointer(height));
                 return Ok(());
             }
             if let Node::Inner(mut inner) = self.pages.take(&mut child, height)? {
@@ -171,7 +158,13 @@ impl Edit<'_, '_> {
     }
 
     fn free(&mut self, child: &Child) {
-        self.unused.pages.extend(child.page.map(|(number, _)| number));
+        if let Some((number, _)) = child.page {
+            self.unused().pages.push(number);
+        }
+    }
+
+    fn unused(&mut self) -> &mut Unused {
+        Arc::make_mut(self.unused.get_or_insert_default())
     }
 
     /// Counts a changed child again. Its parent is taken apart only if the child does not fit its page.

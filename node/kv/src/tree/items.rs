@@ -31,7 +31,7 @@ impl<'t> Items<'t> {
         if self.tree.pages.source.reads_ranges() {
             self.tree.expect_range(rank, &self.ranks, is_reverse, &mut self.ahead);
         }
-        let leaf = self.tree.leaf_at(rank).inspect_err(|_| self.ranks = 0..0)?;
+        let leaf = self.tree.leaf_at(rank, self.leaf.is_some()).inspect_err(|_| self.ranks = 0..0)?;
         in_leaf(self.leaf.insert(leaf)).ok_or(Stop::Damaged)
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Leaf {
 
 impl Default for Leaf {
     fn default() -> Self {
-        Self { bytes: Buffer::Shared(Bytes::from_static(&HEADER)), starts: Vec::new() }
+        Self::EMPTY
     }
 }
 
@@ -49,6 +49,9 @@ fn parts_at(bytes: &[u8], mut at: usize) -> Option<(Range<usize>, Range<usize>)>
 }
 
 impl Leaf {
+    pub(super) const EMPTY: Self =
+        Self { bytes: Buffer::Shared(Bytes::from_static(&HEADER)), starts: Vec::new() };
+
     /// Reads a leaf; `None` if the bytes are none.
     pub(super) fn decode(bytes: Bytes) -> Option<Self> {
         let (mut starts, mut at) = (Vec::with_capacity((bytes.len() / 16).min(256)), HEADER.len());
@@ -74,12 +77,17 @@ impl Leaf {
         (at == all.len() && all.starts_with(&HEADER)).then_some(Self { bytes: Buffer::Shared(bytes), starts })
     }
 
-    pub(super) fn into_bytes(self) -> Bytes {
-        self.bytes.into_bytes()
+    pub(super) fn freeze(&mut self) -> Bytes {
+        self.bytes.freeze()
     }
 
     pub(super) fn len(&self) -> usize {
         self.starts.len()
+    }
+
+    /// Returns the memory beside its page.
+    pub(super) fn index_bytes(&self) -> usize {
+        size_of::<u32>() * self.starts.capacity()
     }
 
     /// Returns the bytes of its items.

@@ -57,7 +57,8 @@ impl Tree<'_> {
         if self.is_hashed {
             return self.get(&hashed(name));
         }
-        Ok(self.rank_in_head(name).map(|rank| self.at(rank)).transpose()?.flatten().map(|item| item.value))
+        let Node::Leaf(leaf) = &*self.root else { return Ok(None) };
+        Ok(leaf.find(name).and_then(|index| leaf.value(index)))
     }
 
     /// Sets the value of a name, and returns the former one.
@@ -71,6 +72,7 @@ impl Tree<'_> {
         if former.as_deref() == Some(value) {
             return Ok(former);
         }
+        self.keep_item(name, value)?;
         let Node::Leaf(leaf) = &mut *self.root else { return Err(Stop::Damaged) };
         leaf.splice(found.map_or(leaf.len()..leaf.len(), |index| index..index + 1), Some((name, value)));
         if self.root.exceeds(Edit::root_weight(self.pages.page_bytes, 0)) {

@@ -9,8 +9,8 @@
 //! equal bytes on every copy and under every key. Nodes are searched and edited in these bytes. Only a change
 //! of the tree's shape takes an inner node apart.
 
-use std::cell::OnceCell;
 use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -37,14 +37,14 @@ pub(crate) fn checksum(page: &[u8]) -> u64 {
 pub(super) type Separator = SmallVec<u8, 24>;
 
 /// A node of a tree.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Node {
     Leaf(Leaf),
     Inner(Inner),
 }
 
 /// A node with children.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Inner {
     bytes: Buffer,
     pub(super) slots: Vec<Slot>,
@@ -53,14 +53,14 @@ pub(super) struct Inner {
 }
 
 /// The place of a child in the bytes of its parent, and its state in memory.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Slot {
     /// The child's bytes end with its separator, and begin where those of the child before it end.
     separator: Range<u32>,
     /// These four are as in a [`Child`]. The parent's bytes get new totals only when the child is stored.
     pub(super) count: u64,
     pub(super) bytes: u64,
-    pub(super) node: OnceCell<Box<Node>>,
+    pub(super) node: OnceLock<Arc<Node>>,
     pub(super) is_changed: bool,
     /// Whether its number and checksum are those of a page.
     pub(super) is_stored: bool,
@@ -78,7 +78,7 @@ pub(super) struct Child {
     /// Number and checksum of its page; `None` for a node that was never stored.
     pub(super) page: Option<(u64, u64)>,
     /// Its node, once read. Always set if the child is changed.
-    pub(super) node: OnceCell<Box<Node>>,
+    pub(super) node: OnceLock<Arc<Node>>,
     /// Whether its node may differ from its page.
     pub(super) is_changed: bool,
 }
@@ -94,7 +94,7 @@ pub(super) enum Growth {
 impl Child {
     pub(super) fn of(separator: Separator, node: Node) -> Self {
         let (count, bytes) = node.totals();
-        Self { separator, count, bytes, page: None, node: OnceCell::from(Box::new(node)), is_changed: true }
+        Self { separator, count, bytes, page: None, node: Arc::new(node).into(), is_changed: true }
     }
 
     /// Returns the pointer to its page. `height`: that of its parent.
@@ -176,7 +176,7 @@ impl Inner {
                 separator,
                 count,
                 bytes,
-                node: OnceCell::new(),
+                node: OnceLock::new(),
                 is_changed: false,
                 is_stored: true,
             });
@@ -289,10 +289,38 @@ impl Node {
     }
 
     /// Returns its bytes. All its children must be stored.
-    pub(super) fn into_bytes(self) -> Bytes {
+    pub(super) fn page(&mut self) -> Bytes {
         match self {
-            Self::Leaf(leaf) => leaf.into_bytes(),
-            Self::Inner(inner) => inner.bytes.into_bytes(),
+            Self::Leaf(leaf) => leaf.freeze(),
+            Self::Inner(inner) => inner.bytes.freeze(),
+        }
+    }
+
+    /// Returns the length of these bytes.
+    pub(super) fn page_len(&self) -> usize {
+        match self {
+            Self::Leaf(leaf) => 1 + leaf.size(),
+            Self::Inner(inner) => inner.bytes.len(),
+        }
+    }
+
+    /// Returns its memory without that of its children.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.page_len()
+            + match self {
+                Self::Leaf(leaf) => leaf.index_bytes(),
+                Self::Inner(inner) => size_of::<Slot>() * inner.slots.capacity(),
+            }
+    }
+
+    /// Ends the changes of one command. Otherwise later ones would copy each value that they read.
+    pub(super) fn freeze(&mut self) {
+        match self {
+            Self::Leaf(leaf) => drop(leaf.freeze()),
+            Self::Inner(inner) => {
+                let changed = inner.slots.iter_mut().filter(|slot| slot.is_changed);
+                changed.filter_map(|slot| Arc::get_mut(slot.node.get_mut()?)).for_each(Self::freeze);
+            }
         }
     }
 

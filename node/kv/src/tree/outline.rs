@@ -31,5 +31,5 @@ pub(crate) fn relink(node: Bytes, mut moved: impl FnMut(u64) -> Option<(u64, Byt
             inner.repoint(index, &Pointer { number, checksum: checksum(&page), ..old });
         }
     }
-    Node::Inner(inner).into_bytes()
+    Node::Inner(inner).page()
 }

@@ -1,15 +1,16 @@
 //! The reading of a tree's pages. A page is used only if it is exactly what its parent names.
 
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use caskade_engine::slots::Partition;
 use caskade_engine::spaces::{TreeId, page_key};
 
-use super::cache::InnerPages;
+use super::cache::PageCache;
 use super::node::{Child, Inner, Node, checksum};
 use crate::Stop;
+use crate::budget::page_cost;
 
 /// The records from which trees read their pages.
 pub trait Source {
@@ -35,9 +36,14 @@ pub trait Source {
         Ok(())
     }
 
-    /// Returns the cache for lookups, if no write follows them.
-    fn inner_pages(&self) -> Option<&InnerPages> {
+    /// Returns the cache of its pages.
+    fn cache(&self) -> Option<&PageCache> {
         None
+    }
+
+    /// Returns whether no change follows a lookup, which therefore need not keep its pages.
+    fn only_reads(&self) -> bool {
+        false
     }
 
     /// Returns whether it reads many pages together faster than one by one.
@@ -131,13 +137,36 @@ impl Pages<'_> {
     pub(super) fn child_mut<'n>(&self, inner: &'n mut Inner, index: usize) -> Result<&'n mut Node, Stop> {
         self.child(inner, index)?;
         inner.slots[index].is_changed = true;
-        inner.slots[index].node.get_mut().map(AsMut::as_mut).ok_or(Stop::Damaged)
+        inner.slots[index].node.get_mut().map(Arc::make_mut).ok_or(Stop::Damaged)
     }
 
-    pub(super) fn read(&self, pointer: Option<Pointer>) -> Result<Node, Stop> {
+    /// Returns the node of a page. `is_walk`: it is one of many, which must not displace the cached ones.
+    pub(super) fn read(&self, pointer: Option<Pointer>, is_walk: bool) -> Result<Node, Stop> {
         let pointer = pointer.ok_or(Stop::Damaged)?;
+        self.cached(&pointer, Node::clone)?.map_or_else(|| self.load(pointer, is_walk), Ok)
+    }
+
+    /// Calls `read` with that node, and spares its copy.
+    pub(super) fn look<T>(&self, pointer: Pointer, mut read: impl FnMut(&Node) -> T) -> Result<T, Stop> {
+        self.cached(&pointer, &mut read)?.map_or_else(|| Ok(read(&self.load(pointer, false)?)), Ok)
+    }
+
+    /// A cached page costs the same budget as any other, so that all evaluations of a command agree.
+    fn cached<T>(&self, pointer: &Pointer, read: impl FnOnce(&Node) -> T) -> Result<Option<T>, Stop> {
+        let look = |cache: &PageCache| cache.look(self.id, pointer, |node| (node.page_len(), read(node)));
+        let Some((bytes, found)) = self.source.cache().and_then(look) else { return Ok(None) };
+        self.source.spend(page_cost(bytes)).map(|()| Some(found))
+    }
+
+    fn load(&self, pointer: Pointer, is_walk: bool) -> Result<Node, Stop> {
         let page = self.source.page(&page_key(self.partition, self.id, pointer.number).into())?;
-        page.and_then(|page| pointer.node_of(page)).ok_or(Stop::Damaged)
+        let page = page.ok_or(Stop::Damaged)?;
+        let Some(cache) = self.source.cache().filter(|_| !is_walk) else {
+            return pointer.node_of(page).ok_or(Stop::Damaged);
+        };
+        let node = pointer.node_of(page.clone()).ok_or(Stop::Damaged)?;
+        cache.offer(self.id, pointer, &page);
+        Ok(node)
     }
 
     /// Returns the node of a child, and keeps it.
@@ -147,16 +176,16 @@ impl Pages<'_> {
 
     fn kept<'n>(
         &self,
-        place: &'n OnceCell<Box<Node>>,
+        place: &'n OnceLock<Arc<Node>>,
         pointer: impl FnOnce() -> Option<Pointer>,
     ) -> Result<&'n Node, Stop> {
         match place.get() {
             Some(node) => Ok(node),
             None => {
-                let node = self.read(pointer())?;
+                let node = self.read(pointer(), false)?;
                 // A change copies the page, and may split it.
-                self.source.reserve_memory(self.page_bytes as u64)?;
-                Ok(place.get_or_init(|| Box::new(node)))
+                self.source.reserve_memory(node.memory_bytes().min(2 * self.page_bytes) as u64)?;
+                Ok(place.get_or_init(|| Arc::new(node)))
             }
         }
     }
@@ -165,11 +194,14 @@ impl Pages<'_> {
     pub(super) fn node_mut<'c>(&self, child: &'c mut Child, height: u8) -> Result<&'c mut Node, Stop> {
         self.node(child, height)?;
         child.is_changed = true;
-        child.node.get_mut().map(AsMut::as_mut).ok_or(Stop::Damaged)
+        child.node.get_mut().map(Arc::make_mut).ok_or(Stop::Damaged)
     }
 
     /// Takes the node out of a child.
     pub(super) fn take(&self, child: &mut Child, height: u8) -> Result<Node, Stop> {
-        child.node.take().map_or_else(|| self.read(child.pointer(height)), |node| Ok(*node))
+        child
+            .node
+            .take()
+            .map_or_else(|| self.read(child.pointer(height), false), |node| Ok(Arc::unwrap_or_clone(node)))
     }
 }

@@ -1,27 +1,35 @@
-//! The root of a tree, which a command may have borrowed from a [`Shelf`].
-//!
-//! Invariant: a root returns to its shelf only with the items that it had there.
+//! The root of a tree. All states of a tree share the nodes that none of them has changed.
 
-use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
-use std::rc::Rc;
+use std::sync::Arc;
 
+use super::leaf::Leaf;
 use super::node::Node;
-use super::{Tree, Unused};
 
-/// The place of a root; `None` while it is lent.
-type Place = Rc<RefCell<Option<Node>>>;
+static EMPTY: Node = Node::Leaf(Leaf::EMPTY);
 
-#[derive(Debug, Default)]
-pub(super) struct Root {
-    node: Node,
-    /// The place to which it returns when it is dropped. Every change clears this.
-    pub(super) home: Option<Place>,
+/// Most trees of a collection are empty, and need no memory.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Root(Option<Arc<Node>>);
+
+impl Root {
+    /// Returns whether a change has to copy it.
+    pub(super) fn is_shared(&self) -> bool {
+        self.0.as_ref().is_some_and(|node| Arc::strong_count(node) > 1)
+    }
+
+    pub(super) fn take(&mut self) -> Node {
+        self.0.take().map(Arc::unwrap_or_clone).unwrap_or_default()
+    }
+
+    pub(super) fn freeze(&mut self) {
+        self.0.iter_mut().filter_map(Arc::get_mut).for_each(Node::freeze);
+    }
 }
 
 impl From<Node> for Root {
     fn from(node: Node) -> Self {
-        Self { node, home: None }
+        Self((node.totals().0 > 0).then(|| Arc::new(node)))
     }
 }
 
@@ -30,63 +38,13 @@ impl Deref for Root {
 
     #[inline]
     fn deref(&self) -> &Node {
-        &self.node
+        self.0.as_deref().unwrap_or(&EMPTY)
     }
 }
 
 impl DerefMut for Root {
     #[inline]
     fn deref_mut(&mut self) -> &mut Node {
-        self.home = None;
-        &mut self.node
-    }
-}
-
-impl Drop for Root {
-    #[inline]
-    fn drop(&mut self) {
-        if let Some(home) = &self.home {
-            home.borrow_mut().get_or_insert_with(|| std::mem::take(&mut self.node));
-        }
-    }
-}
-
-/// A tree with its unsaved changes, between two commands.
-#[derive(Debug, Default)]
-pub(crate) struct Shelf {
-    /// `None`: the tree is empty.
-    root: Option<Place>,
-    is_hashed: bool,
-    unused: Unused,
-}
-
-impl Shelf {
-    /// Returns whether its root is neither lent nor lost.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.root.as_ref().is_none_or(|place| place.borrow().is_some())
-    }
-
-    /// Takes the content of a tree, in the place of its own.
-    pub(crate) fn put(&mut self, tree: &mut Tree<'_>) {
-        self.unused.append(&mut tree.unused);
-        if tree.is_empty() {
-            self.root = None;
-        } else {
-            self.root.get_or_insert_default().replace(Some(std::mem::take(&mut *tree.root)));
-            self.is_hashed = tree.is_hashed;
-        }
-    }
-
-    /// Lends its content to an empty tree.
-    pub(crate) fn lend(&self, tree: &mut Tree<'_>) {
-        if let Some(node) = self.root.as_ref().and_then(|place| place.take()) {
-            (tree.root, tree.is_hashed) = (Root { node, home: self.root.clone() }, self.is_hashed);
-        }
-    }
-
-    /// Gives its content to an empty tree, which is about to be stored.
-    pub(crate) fn give(self, tree: &mut Tree<'_>) {
-        self.lend(tree);
-        tree.unused = self.unused;
+        Arc::make_mut(self.0.get_or_insert_default())
     }
 }

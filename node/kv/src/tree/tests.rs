@@ -8,7 +8,7 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, anchor_key, page_key, space_of, tree_of};
 use proptest::prelude::*;
 
-use super::{InnerPages, Item, Pointer, Source, Tree};
+use super::{Item, PageCache, Pointer, Source, Tree};
 use crate::collection::{Anchor, Collection, Head, Kind, PageWalk};
 use crate::{NewEntry, Stop};
 
@@ -23,7 +23,7 @@ struct Disk {
     reads: Cell<usize>,
     written_bytes: usize,
     written_records: usize,
-    cache: Option<InnerPages>,
+    cache: Option<PageCache>,
 }
 
 impl Source for Disk {
@@ -32,8 +32,12 @@ impl Source for Disk {
         Ok(self.records.get(key).map(|entry| entry.value.clone()))
     }
 
-    fn inner_pages(&self) -> Option<&InnerPages> {
+    fn cache(&self) -> Option<&PageCache> {
         self.cache.as_ref()
+    }
+
+    fn only_reads(&self) -> bool {
+        self.cache.is_some()
     }
 }
 
@@ -129,16 +133,18 @@ fn name(place: usize) -> Vec<u8> {
 }
 
 #[test]
-fn repeated_lookup_reads_only_its_leaf_and_sees_overwritten_pages() {
-    let mut disk = Disk { cache: Some(InnerPages::default()), ..Disk::new(200) };
+fn repeated_lookup_reads_no_page_and_sees_overwritten_pages() {
+    let mut disk = Disk { cache: Some(PageCache::new(1 << 20)), ..Disk::new(200) };
     disk.change(|tree| (1..3000_u64).for_each(|n| drop(tree.insert(&n.to_be_bytes(), b"value"))));
     let look = |disk: &Disk| {
         disk.reads.set(0);
         (disk.open().trees[1].rank(&40_u64.to_be_bytes()).unwrap(), disk.reads.get())
     };
-    assert!(matches!(look(&disk), (39, 2..)));
-    assert_eq!(look(&disk), (39, 1));
+    assert!(matches!([look(&disk), look(&disk)], [(39, 2..), (39, 2..)]));
+    assert_eq!(look(&disk), (39, 0));
+    let cache = disk.cache.take();
     disk.change(|tree| tree.remove(&1_u64.to_be_bytes()).unwrap());
+    disk.cache = cache;
     assert!(matches!(look(&disk), (38, 2..)));
 }
 
@@ -179,7 +185,7 @@ proptest! {
     #[test]
     fn sorted_tree_behaves_like_a_sorted_map(page_bytes in page_bytes(), writes in changes()) {
         let (mut disk, mut model) = (Disk::new(page_bytes), BTreeMap::<Vec<u8>, Vec<u8>>::new());
-        disk.cache = (writes.len() % 2 == 0).then(InnerPages::default);
+        disk.cache = (writes.len() % 2 == 0).then(|| PageCache::new(8 << 10));
         for changes in writes {
             disk.change(|tree| for (what, place, value) in repeated(changes) {
                 let key = name(place);

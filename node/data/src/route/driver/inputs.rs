@@ -15,10 +15,12 @@ use bytes::Bytes;
 use caskade_base::exchange::{Ticket, abandoned};
 use caskade_base::pool::{Meter, Part, Share};
 use caskade_engine::spaces::{Space, space_of, tree_of};
-use caskade_kv::{Action, Entry, Expected, Failure, Operation, Outcome, PageRequest, beyond_limit};
+use caskade_kv::{
+    Action, Entry, Expected, Failure, KeyHasher, KeyMap, Operation, Outcome, PageRequest, beyond_limit,
+};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use indexmap::{IndexMap, IndexSet};
+use indexmap::IndexSet;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -75,11 +77,11 @@ pub(super) enum Mode {
 pub(super) struct Inputs {
     pub(super) driver: Driver,
     /// The stored record of each known key, which may have expired.
-    pub(super) keys: IndexMap<Bytes, Option<Entry>>,
+    pub(super) keys: KeyMap<Option<Entry>>,
     /// The known keys that are not locked.
     pub(super) guessed: Vec<Bytes>,
     /// Those that the present member has used, also if an earlier one has found them.
-    pub(super) used_guesses: IndexSet<Bytes>,
+    pub(super) used_guesses: IndexSet<Bytes, KeyHasher>,
     pub(super) answers: BTreeMap<Vec<u8>, Kept>,
     /// Bytes of the keys' values and of the answers.
     pub(super) bytes: usize,
@@ -122,9 +124,9 @@ impl Inputs {
         Self {
             meter: Meter::new(&driver.shared().pool, Share::Work),
             driver,
-            keys: IndexMap::new(),
+            keys: KeyMap::default(),
             guessed: Vec::new(),
-            used_guesses: IndexSet::new(),
+            used_guesses: IndexSet::default(),
             answers: BTreeMap::new(),
             bytes: 0,
             reads_guesses: false,

@@ -11,8 +11,7 @@ use caskade_base::id::Partition;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{TreeId, page_key, tree_of};
 use caskade_kv::collection::Head;
-use caskade_kv::{Entry, is_head};
-use indexmap::IndexMap;
+use caskade_kv::{Entry, KeyMap, is_head};
 
 use super::handle::PageList;
 
@@ -48,7 +47,7 @@ type TreeName = (Partition, TreeId);
 struct Tree {
     owner: Bytes,
     /// The fetched pages, and whether each was used.
-    pages: IndexMap<Bytes, (Option<Bytes>, bool)>,
+    pages: KeyMap<(Option<Bytes>, bool)>,
     fetched_bytes: u64,
     used_bytes: u64,
     misses: u64,

@@ -123,6 +123,7 @@ impl Workspace {
         self.draft = new_draft(driver, origin, driver.shared().time.now_ms());
         self.replay = (origin == REPLAYED).then(Vec::new);
         self.draft.divides_strings = true;
+        self.draft.cache = Some(Arc::clone(&driver.shared().memory.page_cache));
         self.draft.originals = (origin != REPLAYED).then(Default::default);
         self.draft.expected = Some(self.inputs.expected.clone());
         self.draft.prepaid_bytes = self.prepaid_bytes;

@@ -324,13 +324,13 @@ pub(super) async fn large_transactions_publish_between_their_writes(
     let (cluster, nodes, [a, b, _]) = form_with_events(rng, traces).await?;
     let mut subscriber = subscribe(&cluster, nodes[0], "PSUBSCRIBE __keyspace*").await?;
     let mut listener = subscribe(&cluster, nodes[1], "SUBSCRIBE __keyspace:own").await?;
-    let commands = |bytes: usize| {
-        format!("MULTI; SET {b} {}; PUBLISH __keyspace:own 1; SET {a} 1; EXEC", "v".repeat(bytes))
-    };
-    cluster.ask(nodes[2], &commands(1_100_000)).await?;
+    let rest = format!("PUBLISH __keyspace:own 1; SET {a} 1; EXEC");
+    cluster.ask(nodes[2], &format!("MULTI; SET {b} {}; {rest}", "v".repeat(1_100_000))).await?;
     demand_channels(&mut subscriber, &[&b, "own", &a]).await?;
-    cluster.ask(nodes[2], &commands(8_400_000)).await?;
-    demand_order_or_end(&mut subscriber, &[&b, "own", &a]).await?;
+    let large = ["{t}1", "{t}2", "{t}3"];
+    let writes = large.map(|key| format!("SET {key} {}", "v".repeat(2_900_000))).join("; ");
+    cluster.ask(nodes[2], &format!("MULTI; {writes}; {rest}")).await?;
+    demand_order_or_end(&mut subscriber, &[&large[..], &["own", &a]].concat()).await?;
     demand_channels(&mut listener, &["own", "own"]).await
 }
 
