@@ -6,6 +6,7 @@
 //! invalidation to come. While this node cannot hear of all changes, it remembers nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -24,8 +25,8 @@ const REMEMBERED_BYTES_MAX: usize = 128 << 20;
 /// Bytes that a remembered or an invalid key takes beside its own, and that each reader of a key takes.
 const KEY_OVERHEAD_BYTES: usize = 192;
 const READER_BYTES: usize = 112;
-/// Copies of a prefix: each call that waits for changes at another node has one.
-const PREFIX_COPIES: usize = 256;
+/// Copies of a prefix: its connection, this table, and the calls to the other nodes have them.
+const PREFIX_COPIES: usize = 8;
 /// Part of a client's keys that is invalidated at once for want of room, and the upper bound of their number.
 const EVICTED_PARTS: usize = 64;
 const EVICTED_MAX: usize = 64;
@@ -183,7 +184,7 @@ struct Caching {
 impl Caching {
     /// Returns whether the key has one of the client's prefixes, in whichever database.
     fn wants(&self, key: &Bytes) -> bool {
-        self.prefixes.iter().flatten().any(|prefix| name_of(key).starts_with(prefix))
+        self.prefixes.as_ref().is_some_and(|prefixes| prefix_of(key, prefixes).is_some())
     }
 
     fn forget(&mut self, first_read: u64, key: &Bytes) {
@@ -206,8 +207,7 @@ impl Caching {
         };
         let mut by_prefix: BTreeMap<Option<&Bytes>, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
-            let prefix = prefixes.iter().find(|prefix| name_of(key).starts_with(prefix));
-            by_prefix.entry(prefix).or_default().push(key.clone());
+            by_prefix.entry(prefix_of(key, prefixes)).or_default().push(key.clone());
         }
         self.notify(|waiting| by_prefix.into_values().for_each(|keys| waiting.add(keys)));
     }
@@ -389,15 +389,12 @@ impl Tracking {
         self.clients.load(Ordering::Acquire)
     }
 
-    /// Returns all prefixes of which clients want the changes.
+    /// Returns the prefixes of which clients want the changes, without those that begin with another.
     pub fn prefixes(&self) -> BTreeSet<Bytes> {
-        self.table
-            .lock()
-            .clients
-            .values()
-            .flat_map(|client| client.prefixes.iter().flatten())
-            .cloned()
-            .collect()
+        let table = self.table.lock();
+        shortest(
+            table.clients.values().flat_map(|client| client.prefixes.iter().flatten()).cloned().collect(),
+        )
     }
 
     /// Returns the number of the remembered keys, and that of their readers together.
@@ -450,6 +447,20 @@ impl Tracking {
             table.note_loss();
         }
     }
+}
+
+/// Returns the prefixes that do not begin with another one.
+pub fn shortest(mut prefixes: Vec<Bytes>) -> BTreeSet<Bytes> {
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+    prefixes.into_iter().collect()
+}
+
+/// Returns the prefix of a key's name. No prefix may begin with another one, except with the empty one.
+pub fn prefix_of<'p>(key: &[u8], prefixes: &'p BTreeSet<Bytes>) -> Option<&'p Bytes> {
+    let name = name_of(key);
+    let nearest = prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(name))).next_back();
+    prefixes.first().into_iter().chain(nearest).find(|prefix| name.starts_with(prefix))
 }
 
 /// Returns the memory of a client's prefixes.

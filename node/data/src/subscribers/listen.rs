@@ -77,7 +77,9 @@ impl Listener {
             due.into_iter().map(begin).collect()
         };
         for (node, session) in begun {
-            (0..CALLS).for_each(|_| self.call(node, session, &prefixes));
+            // Calls arrive in their order, and the loss of one ends its session.
+            self.call(node, session, prefixes.iter().cloned().collect());
+            (1..CALLS).for_each(|_| self.call(node, session, Vec::new()));
         }
         let sessions = self.sessions.lock();
         if !sessions.changing && others.iter().all(|node| sessions.open.contains_key(node)) {
@@ -86,28 +88,21 @@ impl Listener {
         }
     }
 
-    fn call(self: &Arc<Self>, node: NodeId, session: u64, prefixes: &Arc<BTreeSet<Bytes>>) {
-        let request = Request::Listen { session, prefixes: prefixes.iter().cloned().collect() };
-        let (listener, prefixes) = (Arc::clone(self), Arc::clone(prefixes));
+    fn call(self: &Arc<Self>, node: NodeId, session: u64, prefixes: Vec<Bytes>) {
+        let (listener, request) = (Arc::clone(self), Request::Listen { session, prefixes });
         self.shared.peers.call_with(node, Class::Requests, wire::encode(&request).into(), move |answer| {
-            listener.on_answer(node, session, &prefixes, answer);
+            listener.on_answer(node, session, answer);
         });
     }
 
-    fn on_answer(
-        self: &Arc<Self>,
-        node: NodeId,
-        session: u64,
-        prefixes: &Arc<BTreeSet<Bytes>>,
-        answer: Result<Bytes, CallError>,
-    ) {
+    fn on_answer(self: &Arc<Self>, node: NodeId, session: u64, answer: Result<Bytes, CallError>) {
         let is_open =
             |sessions: &Sessions| sessions.open.get(&node).is_some_and(|open| open.number == session);
         let answer = answer.ok().and_then(|body| wire::decode::<Answer, MESSAGE_BYTES_MAX>(&body).ok());
         if let Some(Answer::Invalidated(invalid)) = answer {
             if is_open(&self.sessions.lock()) && !self.shared.tracking.is_idle() {
                 // First: a read that is remembered after the invalidation must reach the node after the call.
-                self.call(node, session, prefixes);
+                self.call(node, session, Vec::new());
             } else {
                 self.close(node, session);
             }

@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use caskade_base::databases::name_of;
 use caskade_base::id::{NodeId, Partition};
 use caskade_base::pool::Pool;
-use caskade_base::tracking::Invalidation;
+use caskade_base::tracking::{Invalidation, prefix_of, shortest};
 use caskade_cluster::net::{Responder, wire};
 use caskade_engine::slots::{PARTITIONS, partition_of};
 use parking_lot::Mutex;
@@ -33,7 +32,7 @@ struct Listener {
     session: u64,
     calls: VecDeque<Responder>,
     /// Prefixes of the keys of which it wants all changes.
-    prefixes: Vec<Bytes>,
+    prefixes: BTreeSet<Bytes>,
 }
 
 impl Listener {
@@ -72,12 +71,13 @@ impl Listeners {
         !self.has_any.load(Ordering::Acquire)
     }
 
-    /// Keeps a call of a listening node until there is a change to report.
+    /// Keeps a call of a listening node until there is a change to report. Only the first call of a session
+    /// has its prefixes.
     pub(crate) fn add(&self, node: NodeId, session: u64, prefixes: Vec<Bytes>, call: Responder) {
         let mut nodes = self.nodes.lock();
         let listener = nodes.entry(node).or_default();
         if session > listener.session {
-            *listener = Listener { session, calls: VecDeque::new(), prefixes };
+            *listener = Listener { session, calls: VecDeque::new(), prefixes: shortest(prefixes) };
         }
         if session == listener.session {
             listener.calls.push_back(call);
@@ -115,8 +115,7 @@ impl Listeners {
         }
         let mut nodes = self.nodes.lock();
         for (node, listener) in nodes.iter_mut() {
-            let wanted =
-                |key: &&Bytes| listener.prefixes.iter().any(|prefix| name_of(key).starts_with(prefix));
+            let wanted = |key: &&Bytes| prefix_of(key, &listener.prefixes).is_some();
             let mut invalid: BTreeSet<Bytes> = keys.iter().filter(wanted).cloned().collect();
             invalid.extend(by_node.remove(node).into_iter().flatten());
             if !invalid.is_empty() {
@@ -175,6 +174,18 @@ mod tests {
         listeners.report(partition, &[b]);
         assert_eq!(heard.lock()[1..], [Invalidation::Partitions(vec![partition]), Invalidation::All]);
         assert_eq!(listeners.reads_len.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn prefixes_of_the_first_call_hold_for_its_session_also_if_they_overlap() {
+        let (listeners, node, heard) =
+            (Listeners::beside(&Arc::default()), NodeId::from_bytes([1; 32]), Heard::default());
+        listen(&listeners, node, 1, &["ab", "a", "abd", "c1", "c3"], &heard);
+        (0..9).for_each(|_| listen(&listeners, node, 1, &[], &heard));
+        for key in ["", "a", "abc", "ac", "b", "c", "c2", "c31", "d"].map(Bytes::from) {
+            listeners.report(partition_of(&key), &[key]);
+        }
+        assert_eq!(*heard.lock(), ["a", "abc", "ac", "c31"].map(|key| Invalidation::Keys(vec![key.into()])));
     }
 
     #[test]
