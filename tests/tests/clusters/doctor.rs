@@ -173,6 +173,11 @@ const PLANTED: &[(&str, Plant)] = &[
         *of.at(1, "CLIENT LIST", "")? = json!("id=5 addr=10.0.0.9:4 lib-name=SE.Redis");
         (0..3).try_for_each(|node| of.set_at(node, "redirect", "proxy"))
     }),
+    ("faster-together", |of| {
+        of.count("caskade_transaction_wide_commits", 20_000)?;
+        of.count("caskade_transaction_commits", 20_000)?;
+        of.row("uptime_s", &json!(3600))
+    }),
     ("clients-near-limit", |of| of.count("connected_clients", 9500)),
     ("few-open-files", |of| of.count("maxclients", 500)),
     ("buffers-near-limit", |of| of.count("caskade_client_buffer_bytes", 1 << 30)),

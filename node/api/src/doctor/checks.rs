@@ -9,6 +9,7 @@ use super::examined::NEED_STANDALONE;
 use super::members::{
     drained, node_down, node_unreachable, one_voter, too_few_nodes, under_replicated, writes_refused,
 };
+use super::placement::faster_together;
 use super::room::{copies_without_room, crash_loop, memory_full, memory_near_limit, rebuild_would_not_fit};
 use super::secret_change::{round_complete, round_open};
 use super::{Check, Examined, Member};
@@ -87,6 +88,9 @@ pub(super) const CHECKS: &[Check<Examined>] = checks! {
     "disk-slow" Warning disk_slow: "look for other programs that use the disk, and check the device";
     "disk-full-soon" Warning disk_full_soon: "enlarge the file system or add a node";
 
+    "faster-together" Warning faster_together:
+        "keep the busy database together, which saves most of their work; see `caskctl database together \
+         --help`";
     "database-near-limit" Warning database_near_limit;
     "cache-shortens-history" Warning cache_shortens_history:
         "raise history_bytes, or move the cache to a cluster of its own; see docs/caches.md";

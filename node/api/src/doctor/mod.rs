@@ -23,6 +23,7 @@ mod checks;
 mod examined;
 mod machine;
 mod members;
+mod placement;
 mod room;
 mod secret_change;
 #[cfg(test)]
@@ -75,7 +76,8 @@ pub struct Finding {
 ///
 /// People's monitoring reads the exit code of `caskctl doctor`, so an upgrade must not change it on a cluster
 /// that works. A new check therefore belongs here, unless it finds a present harm.
-const ADVICE: [&str; 7] = [
+const ADVICE: [&str; 8] = [
+    "faster-together",
     "clients-paused",
     "memory-near-limit",
     "rebuild-would-not-fit",

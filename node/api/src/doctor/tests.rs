@@ -111,6 +111,30 @@ fn accept_second_secrets(of: &mut Examined, found: [Option<SecretsMatch>; 3]) {
     }
 }
 
+fn span_partitions(of: &mut Examined) {
+    count(of, "caskade_transaction_commits", "30000");
+    count(of, "caskade_transaction_wide_commits", "20000");
+    for row in &mut of.nodes.nodes {
+        (row.uptime_s, row.weight, row.live_bytes, row.disk_free_bytes) = (3600, 100, 1 << 30, 100 << 30);
+    }
+}
+
+#[test]
+fn together_is_advised_only_for_mostly_wide_transactions_on_data_that_fit_one_node() {
+    let hindrances: [Plant; 4] = [
+        |of| count(of, "caskade_transaction_commits", "50000"),
+        |of| row(of).disk_free_bytes = 1 << 30,
+        |of| (row(of).records_live, row(of).pressure.memory_limit_bytes) = (1 << 30, 1 << 30),
+        |of| row(of).sets = 100_000_000,
+    ];
+    for hinder in hindrances {
+        let mut of = healthy();
+        span_partitions(&mut of);
+        hinder(&mut of);
+        assert!(examine(&of).iter().all(|finding| finding.check != "faster-together"));
+    }
+}
+
 /// Changes the answers of a healthy cluster to those of one with a fault.
 type Plant = fn(&mut Examined);
 
@@ -173,6 +197,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("index-differs", |of| set(of, "index", "ordered")),
     ("timeouts-differ", |of| set(of, "request_timeout_ms", "100")),
     ("settings-differ", |of| set(of, "redirect", "standalone")),
+    ("faster-together", span_partitions),
     ("clients-need-standalone", |of| member(of).note_clients("id=5 addr=10.0.0.9:4 lib-name=rueidis")),
     ("clients-near-limit", |of| count(of, "connected_clients", "9500")),
     ("few-open-files", |of| count(of, "maxclients", "500")),

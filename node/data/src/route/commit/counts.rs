@@ -9,6 +9,10 @@ pub struct TransactionCounts {
     pub locks: u64,
     /// Shares that were sent to a partition's journal.
     pub votes: u64,
+    /// Attempts to commit writes under locks.
+    pub commits: u64,
+    /// Those with keys in several partitions.
+    pub wide_commits: u64,
     /// Runs of scripts under locks, repeated ones included.
     pub script_runs: u64,
     /// Attempts that were given up, because a partition kept them waiting.
@@ -33,6 +37,8 @@ impl Counter {
 pub(crate) struct Counters {
     pub(crate) locks: Counter,
     pub(super) votes: Counter,
+    pub(super) commits: Counter,
+    pub(super) wide_commits: Counter,
     pub(crate) script_runs: Counter,
     pub(crate) stalls: Counter,
 }
@@ -42,6 +48,8 @@ impl Counters {
         TransactionCounts {
             locks: self.locks.get(),
             votes: self.votes.get(),
+            commits: self.commits.get(),
+            wide_commits: self.wide_commits.get(),
             script_runs: self.script_runs.get(),
             stalls: self.stalls.get(),
         }

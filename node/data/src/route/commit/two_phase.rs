@@ -215,6 +215,8 @@ impl Committer {
             return Ok(None);
         }
         self.counters.votes.add(shares.len());
+        self.counters.commits.add(1);
+        self.counters.wide_commits.add((keys.len() > 1).into());
         let readers = terms.only_reads.then(|| Vec::from_iter(shares.keys().copied()));
         let committed = if self.can_vote(&shares, &terms, events.bytes()) {
             self.commit_in_parallel(id, shares, terms, events).await

@@ -169,6 +169,8 @@ fn write_section(section: &str, node: &dyn Node, readings: &Readings, text: &mut
             let counts = node.plane().driver().counts();
             field("caskade_transaction_locks", &counts.locks);
             field("caskade_transaction_votes", &counts.votes);
+            field("caskade_transaction_commits", &counts.commits);
+            field("caskade_transaction_wide_commits", &counts.wide_commits);
             field("caskade_transaction_script_runs", &counts.script_runs);
             field("caskade_transaction_stalls", &counts.stalls);
         }
