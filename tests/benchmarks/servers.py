@@ -201,7 +201,9 @@ class Callgrind:
 
     def __init__(self, stack: contextlib.ExitStack, caskd: Path, flags: str = "") -> None:
         self.folder = new_folder(stack)
-        tool = "valgrind --tool=callgrind --fair-sched=yes --instr-atstart=no"
+        clock = self.folder / "slow_clock.so"
+        output("cc", "-O2", "-shared", "-fPIC", "-o", clock, Path(__file__).with_name("slow_clock.c"))
+        tool = f"env LD_PRELOAD={clock} valgrind --tool=callgrind --fair-sched=yes --instr-atstart=no"
         under = [*tool.split(), f"--callgrind-out-file={self.folder}/counts"]
         # The node is about 50 times slower than usual, and must keep its lease.
         flags += " --sync never --lease-ms 60000 --request-timeout-ms 60000"

@@ -160,7 +160,7 @@ def instructions_of_job(counter: Callgrind, jobs: int) -> float:
         return net_count(counter, work) / (ids[-1] - ids[0])
 
 
-@case("valgrind", "node:bullmq", elements=500, jobs=1)
+@case("cc", "valgrind", "node:bullmq", elements=500, jobs=1)
 def request_instructions(run: Run, *, elements: int = 100_000, jobs: int = 300) -> None:
     """Thousands of instructions for a request on one node, in a database that is kept together."""
     counter = Callgrind(run.stack, run.caskd, TOGETHER)

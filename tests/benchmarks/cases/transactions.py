@@ -81,7 +81,7 @@ def many_keys(run: Run, *, rounds: int = 3, keys: int = 1000) -> None:
         run.row(label, f"{peer_ms:.1f} ms", f"{own_ms:.1f} ms", f"{ratio:.1f}", f"{most_mib} MiB")
 
 
-@case("valgrind", keys=10)
+@case("cc", "valgrind", keys=10)
 def many_keys_growth(run: Run, *, keys: int = 1000) -> None:
     """The instructions of the requests of `many_keys`, for a tenth of the size and for all of it."""
     counter = Callgrind(run.stack, run.caskd)
