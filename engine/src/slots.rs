@@ -83,13 +83,19 @@ fn hash_tag(key: &[u8]) -> &[u8] {
     const OPEN: u8 = b'{';
     // Most keys have no tag. Whole words are searched without a branch for each byte.
     let has_brace = |word: &[u8; 8]| word.iter().fold(false, |found, byte| found | (*byte == OPEN));
-    if key.last_chunk().is_some_and(|last| !has_brace(last)) && !key.as_chunks().0.iter().any(has_brace) {
-        return key;
-    }
-    let Some(open) = key.iter().position(|&byte| byte == OPEN) else {
-        return key;
+    let rest = match key.strip_prefix(RESERVED) {
+        // The keys of pages, and of all databases but the first.
+        Some([b'a'..=b'z', OPEN, rest @ ..]) => rest,
+        _ if key.last_chunk().is_some_and(|last| !has_brace(last))
+            && !key.as_chunks().0.iter().any(has_brace) =>
+        {
+            return key;
+        }
+        _ => match key.iter().position(|&byte| byte == OPEN) {
+            Some(open) => &key[open + 1..],
+            None => return key,
+        },
     };
-    let rest = key.get(open + 1..).unwrap_or_default();
     match rest.iter().position(|&byte| byte == b'}') {
         Some(len) if len > 0 => rest.get(..len).unwrap_or(key),
         _ => key,

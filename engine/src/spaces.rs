@@ -62,6 +62,12 @@ fn split(key: &[u8]) -> Option<(u8, &[u8])> {
 /// Returns the beginning of a key, with exactly this room behind it: such a key becomes `Bytes` without a
 /// further allocation.
 fn prefix(letter: u8, partition: Partition, room: usize) -> Vec<u8> {
+    let mut key = Vec::new();
+    push_prefix(&mut key, letter, partition, room);
+    key
+}
+
+fn push_prefix(key: &mut Vec<u8>, letter: u8, partition: Partition, room: usize) {
     let (mut tag, mut text, mut at) =
         (tag_of(partition), [b'}'; DATABASE_PREFIX_BYTES_MAX], DATABASE_PREFIX_BYTES_MAX - 1);
     loop {
@@ -74,9 +80,8 @@ fn prefix(letter: u8, partition: Partition, room: usize) -> Vec<u8> {
     let first = at - 2 - RESERVED.len();
     text[first..at - 2].copy_from_slice(RESERVED);
     (text[at - 2], text[at - 1]) = (letter, b'{');
-    let mut key = Vec::with_capacity(text.len() - first + room);
+    key.reserve_exact(text.len() - first + room);
     key.extend_from_slice(&text[first..]);
-    key
 }
 
 /// Returns the space of a stored key.
@@ -123,14 +128,25 @@ pub fn home_of(database: Database) -> Partition {
 
 /// Returns the stored key of a client's key. Database 0 is always spread.
 pub fn stored_key(database: Database, placement: Placement, name: &[u8]) -> Vec<u8> {
-    let mut key = match placement {
-        _ if database == 0 => return name.to_vec(),
-        Placement::Spread => prefix(b'd', partition_of(name), size_of::<Database>() + name.len()),
-        Placement::Together => prefix(b'k', home_of(database), size_of::<Database>() + name.len()),
-    };
-    key.extend_from_slice(&database.to_be_bytes());
-    key.extend_from_slice(name);
+    if database == 0 {
+        return name.to_vec();
+    }
+    let mut key = Vec::new();
+    push_stored_key(&mut key, database, placement, name);
     key
+}
+
+/// Appends the same to a buffer.
+pub fn push_stored_key(to: &mut Vec<u8>, database: Database, placement: Placement, name: &[u8]) {
+    if database != 0 {
+        let room = size_of::<Database>() + name.len();
+        match placement {
+            Placement::Spread => push_prefix(to, b'd', partition_of(name), room),
+            Placement::Together => push_prefix(to, b'k', home_of(database), room),
+        }
+        to.extend_from_slice(&database.to_be_bytes());
+    }
+    to.extend_from_slice(name);
 }
 
 /// Returns database, placement and the client's key of a stored key; `None` if it is internal.

@@ -128,7 +128,7 @@ fn batch_of_gets_checks_and_counts_each_command() {
         let reads = ["GET a", "get absent", "GET secret", "GET a", "GET al", "GET a a", "GET ax", "GET a"];
         let together = pipeline(wire, reads)?;
         let info = ask(wire, "INFO all")?;
-        for count in ["keyspace_hits:4", "keyspace_misses:2", "cmdstat_get:calls=6,"] {
+        for count in ["caskade_gets:6", "keyspace_hits:4", "keyspace_misses:2", "cmdstat_get:calls=6,"] {
             ensure!(info.contains(count), "no {count} in {info}");
         }
         ensure!([0, 3, 7].iter().all(|place| together[*place] == "1") && together[4] == large);

@@ -75,7 +75,7 @@ pub fn print(value: f64) -> String {
         return format!("{sign}inf");
     }
     if magnitude <= ALL_DIGITS && magnitude.fract() == 0.0 {
-        return format!("{sign}{}", magnitude as u64);
+        return [sign, (magnitude as u64).format_into(&mut core::fmt::NumBuffer::new())].concat();
     }
     let (digits, scale) = digits::of(magnitude);
     let digits = digits.to_string();

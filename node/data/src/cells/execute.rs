@@ -17,8 +17,8 @@ use caskade_engine::spaces::{Space, alarm_key, is_alarm, is_internal, is_receipt
 use caskade_engine::{ReadError, Record};
 use caskade_kv::collection::PageCache;
 use caskade_kv::{
-    Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, TransactionId, TwoPhase,
-    is_head,
+    Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, Step, TransactionId,
+    TwoPhase, is_head,
 };
 use smallvec::SmallVec;
 
@@ -515,6 +515,20 @@ impl Cells {
             count += 1;
         }
         if here.kept_lease() { count } else { 0 }
+    }
+
+    /// See `Sequencer::call_here`.
+    pub(crate) fn read_call(
+        self: &Arc<Self>,
+        partition: Partition,
+        step: &Step,
+    ) -> Option<caskade_kv::Reply> {
+        let Step::One(Operation { key, .. }) = step else { return None };
+        let (here, now) = self.surroundings(partition);
+        let here = Here { readable: Readable::Cache, memory: Metering::of_reads(&self.shared.pool), ..here };
+        let reply = self.read_primary(partition, |primary| primary.answer_call(&here, &now, key, step))??;
+        self.shared.heat.note(partition, key, &self.shared.host);
+        here.kept_lease().then_some(reply)
     }
 
     /// Returns the newest state of a page as [`Cells::newest`] does.

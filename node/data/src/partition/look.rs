@@ -1,18 +1,21 @@
-//! Answers a read of several keys about one of them, if that needs no wait and no write. Pure: no I/O, no
-//! clock.
+//! Answers a read of one key, if that needs no wait and no write. Pure: no I/O, no clock.
 //!
 //! Invariant: a stamp is the one that [`Action::Stamp`](caskade_kv::Action::Stamp) would return.
 
 use bytes::Bytes;
 use caskade_engine::Record;
 use caskade_engine::spaces::is_internal;
-use caskade_kv::{Stamped, is_head};
+use caskade_kv::{Draft, Failure, Outcome, Reply, Stamped, Step, is_head, sized};
 use serde::{Deserialize, Serialize};
 
-use super::execute::entry;
+use super::execute::{Waiter, entry};
 use super::primary::{Phase, Primary};
 use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::version::version;
+
+/// Upper bounds of the budget, and of the memory, of a call that is answered without a grant.
+const CALL_COST_MAX: u64 = 128 << 10;
+const CALL_BYTES_MAX: u64 = 64 << 10;
 
 /// A question about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +77,10 @@ impl<A, W, D> Primary<A, W, D> {
         self.revealed(key).map_or_else(|| node.published(key), |record| Ok(Some(record.clone())))
     }
 
+    fn shows(&self, now: &Conditions, key: &[u8]) -> bool {
+        self.phase() == Phase::Serving && now.leased && !is_internal(key) && !self.locks.may_hide(key)
+    }
+
     /// Looks at a key. The answer holds only if the node has kept its lease until afterwards.
     pub(crate) fn look_at<N: Surroundings>(
         &self,
@@ -82,8 +89,7 @@ impl<A, W, D> Primary<A, W, D> {
         key: &[u8],
         look: Look,
     ) -> Seen {
-        let serves = self.phase() == Phase::Serving && now.leased;
-        if !serves || is_internal(key) || self.locks.may_hide(key) {
+        if !self.shows(now, key) {
             return Seen::Nothing;
         }
         let published = version(self.term(), self.published());
@@ -105,6 +111,40 @@ impl<A, W, D> Primary<A, W, D> {
             }
         }
         Seen::Stamped(Stamped { entry, changed, now: changed.max(published) })
+    }
+}
+
+impl<A, R, D> Primary<A, Waiter<R>, D> {
+    /// Evaluates a call that reads one key on the records that reads see. The reply holds as that of
+    /// [`Self::look_at`] does.
+    pub(crate) fn answer_call<N: Surroundings>(
+        &self,
+        node: &N,
+        now: &Conditions,
+        key: &[u8],
+        step: &Step,
+    ) -> Option<Reply> {
+        if !self.shows(now, key) {
+            return None;
+        }
+        let mut draft = Draft::new(0, node.functions(), self.next_at(now));
+        draft.cache = node.page_cache();
+        draft.set_budget(sized(CALL_COST_MAX, 2_000));
+        draft.limit_memory(CALL_BYTES_MAX);
+        let read =
+            |key: &Bytes| self.visible(node, key).map(|it| it.and_then(entry)).map_err(|_| Failure::long());
+        let outcome = draft.step(step, read).ok()?.ok()?;
+        // Only an ordered write expires a key or a field (R13).
+        let has_written = draft.changes() > 0;
+        if has_written || outcome.has_replies_above(CALL_BYTES_MAX as usize) {
+            return None;
+        }
+        self.usage.iter().for_each(|usage| usage.note_use(key));
+        if let Outcome::Reply(reply) = outcome {
+            Some(reply).filter(|it| !matches!(it, Reply::Error(_)))
+        } else {
+            None
+        }
     }
 }
 

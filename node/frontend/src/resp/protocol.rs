@@ -43,6 +43,9 @@ use crate::databases::Selected;
 use crate::node::Node;
 use crate::stats::{Ended, Tally};
 
+/// Commands that take the ordinary path after a read that was tried at once in vain.
+const ORDINARY_READS: u8 = 32;
+
 type Pipeline = crate::connection::pipeline::Pipeline<Waiting>;
 
 /// The Redis state of a connection.
@@ -66,6 +69,8 @@ pub(super) struct Resp {
     deliveries: Vec<Delivery>,
     /// Whether the next command has let the blocked clients of its keys go first.
     has_yielded: bool,
+    /// The commands that still take the ordinary path, because a read was too large or too cold for the other.
+    ordinary_reads: u8,
     /// Whether the client has given up, so that no blocking command may start.
     is_gone: bool,
     /// Changes of the users since the subscriptions were checked.
@@ -130,6 +135,7 @@ impl ClientProtocol for Resp {
             latest: None,
             deliveries: Vec::new(),
             has_yielded: false,
+            ordinary_reads: 0,
             is_gone: false,
             state_check: StateCheck::default(),
         }
@@ -269,8 +275,7 @@ impl ClientProtocol for Resp {
         if self.client.is_untouched && !(pipeline.is_empty() && self.client.order.slice.is_empty()) {
             return ControlFlow::Break(Halt::MustWait);
         }
-        if command.is_some_and(|it| it.name == "get" && pipeline.is_empty() && self.answer_gets(it, pipeline))
-        {
+        if command.is_some_and(|it| pipeline.is_empty() && self.answer_reads(it, pipeline)) {
             return ControlFlow::Continue(());
         }
         let Some(args) = self.batch.current() else { return ControlFlow::Continue(()) };
@@ -559,17 +564,30 @@ impl Resp {
         self.server.plane.prefetch(&keys, !command.writes());
     }
 
-    /// Answers the GETs from the current command on, as far as that is possible at once. Returns whether it
-    /// was.
-    fn answer_gets(&mut self, get: &'static Command, pipeline: &mut Pipeline) -> bool {
+    /// Answers the current command, and the GETs behind a GET, if that is possible at once. Returns whether
+    /// it was.
+    fn answer_reads(&mut self, command: &'static Command, pipeline: &mut Pipeline) -> bool {
         let mut context = context(&self.server, &mut self.client, &mut pipeline.output, &mut pipeline.tally);
-        let count = commands::answer_gets(get, &mut context, &self.batch, pipeline.full_bytes);
+        let count = match self.batch.current() {
+            _ if command.name == "get" => {
+                commands::answer_gets(command, &mut context, &self.batch, pipeline.full_bytes)
+            }
+            Some(args) if command.is_pure_read && self.ordinary_reads == 0 => {
+                let is_answered = commands::answer_read(command, &mut context, args);
+                self.ordinary_reads = if is_answered == Some(false) { ORDINARY_READS } else { 0 };
+                usize::from(is_answered == Some(true))
+            }
+            _ => {
+                self.ordinary_reads = self.ordinary_reads.saturating_sub(1);
+                0
+            }
+        };
         let began = pipeline.clock;
         if count == 0 {
             return false;
         }
-        self.note_gets(get, count, began, pipeline);
-        (self.client.last_command, self.has_yielded) = (get.name, false);
+        self.note_reads(command, count, began, pipeline);
+        (self.client.last_command, self.has_yielded) = (command.name, false);
         pipeline.answered += count as u64;
         true
     }

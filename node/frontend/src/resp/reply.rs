@@ -352,7 +352,7 @@ pub(super) fn is_failure(text: &[u8]) -> bool {
     text.starts_with(b"TRYAGAIN ") || text.starts_with(b"UNKNOWN ")
 }
 
-fn encode_reply(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
+pub(super) fn encode_reply(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
     match reply {
         Reply::Status(text) => to.status(text),
         Reply::Error(text) => write_error(text, to, tally),

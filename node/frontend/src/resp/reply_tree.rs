@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::encoder::Encoder;
+use super::encoder::{Encoder, Protocol};
 use super::reply::write_error_of_script;
 use crate::script::Reply;
 use crate::stats::Tally;
@@ -12,17 +12,33 @@ pub(super) fn parse(mut bytes: &[u8]) -> Reply {
     next(&mut bytes).unwrap_or_else(|| Reply::error("ERR internal error: the reply cannot be parsed"))
 }
 
-/// Converts the reply of a pure command, if it has only types that are the same in both protocols.
-pub(super) fn of_plain(reply: &caskade_kv::Reply) -> Option<Reply> {
-    Some(match reply {
-        caskade_kv::Reply::Integer(number) => Reply::Integer(*number),
-        caskade_kv::Reply::Bulk(text) => Reply::Bulk(text.clone()),
-        caskade_kv::Reply::Null | caskade_kv::Reply::NullArray => Reply::Null,
-        caskade_kv::Reply::Array(replies) => {
-            Reply::Array(replies.iter().map(of_plain).collect::<Option<_>>()?)
+/// Converts the reply of a pure command, as its encoding and [`parse`] would.
+pub(super) fn of_call(reply: caskade_kv::Reply, protocol: Protocol) -> Reply {
+    use caskade_kv::Reply as Pure;
+    let (is_resp3, convert) = (protocol == Protocol::Resp3, |reply| of_call(reply, protocol));
+    let all = |replies: Vec<Pure>| replies.into_iter().map(convert).collect();
+    let is_nested = matches!((&reply, is_resp3), (Pure::Pairs(_), true) | (Pure::Keyed(_), false));
+    match reply {
+        Pure::Status(text) => Reply::Status(text),
+        Pure::Error(text) => {
+            Reply::Error(text.iter().map(|byte| if b"\r\n".contains(byte) { b' ' } else { *byte }).collect())
         }
-        _ => return None,
-    })
+        Pure::Integer(number) => Reply::Integer(number),
+        Pure::Bulk(text) => Reply::Bulk(text),
+        Pure::Decimal(digits) if is_resp3 && let Ok(number) = digits.parse() => Reply::Double(number),
+        Pure::Decimal(digits) => Reply::Bulk(digits.into()),
+        Pure::Null | Pure::NullArray => Reply::Null,
+        Pure::Set(replies) if is_resp3 => Reply::Set(all(replies)),
+        Pure::Array(replies) | Pure::Set(replies) => Reply::Array(all(replies)),
+        Pure::Map(pairs) | Pure::Pairs(pairs) | Pure::Keyed(pairs) => {
+            let pairs = pairs.into_iter().map(|(first, second)| [convert(first), convert(second)]);
+            match (is_nested, is_resp3) {
+                (true, _) => Reply::Array(pairs.map(|pair| Reply::Array(pair.into())).collect()),
+                (false, true) => Reply::Map(pairs.map(Into::into).collect()),
+                (false, false) => Reply::Array(pairs.flatten().collect()),
+            }
+        }
+    }
 }
 
 /// Returns the memory of a reply as a value.
@@ -110,7 +126,26 @@ pub(super) fn encode(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::encoder::Protocol;
+    use crate::resp::reply::encode_reply;
+
+    #[test]
+    fn converted_reply_of_a_pure_command_is_the_parsed_one() {
+        use caskade_kv::Reply as Pure;
+        let pairs = || vec![(Pure::Bulk("a".into()), Pure::Decimal("-inf".into())); 2];
+        let reply = Pure::Array(vec![
+            Pure::Status("OK".into()),
+            Pure::Error("ERR two\r\nlines".into()),
+            Pure::Set(vec![Pure::Integer(1), Pure::Null, Pure::NullArray, Pure::Decimal("1e+21".into())]),
+            Pure::Map(pairs()),
+            Pure::Pairs(pairs()),
+            Pure::Keyed(pairs()),
+        ]);
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let mut out = Vec::new();
+            encode_reply(&reply, &mut Encoder::new(&mut out, protocol), &mut Tally::default());
+            assert_eq!(of_call(reply.clone(), protocol), parse(&out));
+        }
+    }
 
     #[test]
     fn parsed_reply_is_the_encoded_one() {

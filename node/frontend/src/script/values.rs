@@ -19,6 +19,12 @@ pub(crate) enum Argument<'a> {
     Number(String),
 }
 
+impl AsRef<[u8]> for Argument<'_> {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes()
+    }
+}
+
 impl Argument<'_> {
     pub(super) fn of_number(number: f64) -> Self {
         // The sum has no negative zero.

@@ -28,6 +28,8 @@ pub(super) fn counts_of(world: &World) -> TransactionCounts {
         TransactionCounts {
             locks: sum.locks + it.locks,
             votes: sum.votes + it.votes,
+            commits: sum.commits + it.commits,
+            wide_commits: sum.wide_commits + it.wide_commits,
             script_runs: sum.script_runs + it.script_runs,
             stalls: sum.stalls + it.stalls,
         }

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use caskade_base::exchange::{AnswerSender, Ticket};
 use caskade_base::host::Host;
-use caskade_kv::{Operation, Outcome, is_long};
+use caskade_base::id::Partition;
+use caskade_kv::{Call, Operation, Outcome, is_long};
 
 use super::item::impossible;
 use crate::cells::Reply;
@@ -84,6 +85,18 @@ impl Sequencer {
     /// and `take` accepts them. Returns their number. If that is 0, the values that `take` got may be stale.
     pub fn read_here(&self, keys: &[&[u8]], take: &mut dyn FnMut(Option<&[u8]>) -> bool) -> usize {
         self.driver.committer.router.cells.read_strings(keys, take)
+    }
+
+    /// Returns whether this node is the primary of a partition.
+    #[inline]
+    pub fn is_primary(&self, partition: Partition) -> bool {
+        self.driver.committer.is_primary(partition)
+    }
+
+    /// Returns the reply of a call that reads one key of a partition, if this node has that at hand, the
+    /// work is small, and the reply is no error.
+    pub fn call_here(&self, partition: Partition, call: Call) -> Option<caskade_kv::Reply> {
+        self.driver.committer.router.cells.read_call(partition, &call.into())
     }
 
     /// Returns whether a command on a stored key would repeat a wait that has timed out in its pipeline.

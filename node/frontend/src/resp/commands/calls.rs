@@ -10,7 +10,7 @@ use caskade_base::exchange::Ticket;
 use caskade_commands::arguments::is;
 use caskade_commands::spec::flags;
 use caskade_data::{SharedWorkspace, Workspace};
-use caskade_kv::Outcome;
+use caskade_kv::{ActionError, Failure, Outcome};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -208,6 +208,32 @@ impl Calls {
         )
     }
 
+    /// Runs a pure command without its handler. Returns `None`, and does nothing, if the command has to be
+    /// checked in detail, shown or tracked.
+    fn call_directly(&mut self, args: &[Argument<'_>], protocol: Protocol) -> Option<Reply> {
+        let command = self.table.by_name(args.first()?.bytes())?;
+        let (server, client) = (&self.server, &self.client);
+        let is_plain = command.is_pure()
+            && command.takes(args.len())
+            && !command.has(flags::NOSCRIPT)
+            && !(self.read_only && command.writes())
+            && self.has_read.is_none()
+            && client.database.is_usable()
+            && !server.is_monitored()
+            && server.access().is_free(&client.session);
+        let mut call =
+            server.tune(is_plain.then(|| command.stored_call(client.database.namespace(), args))??);
+        call.keys().filter(|_| call.writes).for_each(|key| client.written.note(key));
+        command.count(&mut self.tally);
+        let workspace = &mut *self.workspace.lock();
+        call.seed = workspace.random();
+        Some(match workspace.execute(call.into()) {
+            Ok(Outcome::Reply(reply)) => reply_tree::of_call(reply, protocol),
+            Ok(_) => error(&Failure::from(ActionError::Impossible).into()),
+            Err(failure) => error(&failure.into()),
+        })
+    }
+
     /// Runs a command, and returns its reply.
     fn call(
         &mut self,
@@ -232,7 +258,7 @@ impl Calls {
             Part::Waits(What::One(
                 Ticket::Ready(Ok(Outcome::Reply(reply))),
                 Shape::ReadingCall | Shape::WritingCall,
-            )) if let Some(plain) = reply_tree::of_plain(&reply) => Ok(plain),
+            )) => Ok(reply_tree::of_call(reply, protocol)),
             Part::Waits(what) => {
                 what.encode(&mut Encoder::new(&mut out, protocol), &mut self.tally);
                 Ok(reply_tree::parse(&out))
@@ -294,23 +320,28 @@ impl Commands for Arc<Mutex<Calls>> {
     }
 
     fn run(&mut self, args: &[Argument<'_>], resp3: bool) -> Reply {
-        let (args, mut calls) = (args.iter().map(Argument::bytes), self.lock());
+        let mut calls = self.lock();
         // Before the arguments are copied: a script can pass one long string thousands of times.
-        calls.bytes += args.clone().map(<[u8]>::len).sum::<usize>();
+        calls.bytes += args.iter().map(|arg| arg.bytes().len()).sum::<usize>();
         let bytes_max = calls.server.front_end.limits.message_bytes_max();
         if calls.bytes > bytes_max || calls.workspace.lock().effects() >= WRITES_MAX {
             let text = "ERR the commands of the script are too many or too long for one transaction; \
                         nothing was changed";
             return error(&calls.refuse(text));
         }
-        let owned = OwnedArgs::of(args);
-        let args = owned.as_args();
-        let (protocol, counted) = (if resp3 { Protocol::Resp3 } else { Protocol::Resp2 }, calls.tally);
-        let reply = calls.check(args).and_then(|command| calls.call(command, args, protocol));
-        let reply = reply.unwrap_or_else(|refusal| error(&refusal));
+        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        let reply = calls.call_directly(args, protocol).unwrap_or_else(|| {
+            let (owned, counted) = (OwnedArgs::of(args.iter().map(Argument::bytes)), calls.tally);
+            let args = owned.as_args();
+            let reply = calls.check(args).and_then(|command| calls.call(command, args, protocol));
+            let reply = reply.unwrap_or_else(|refusal| error(&refusal));
+            if let Reply::Error(_) = reply {
+                // Only its own reply decides whether the script has failed.
+                (calls.tally.errors, calls.tally.codes) = (counted.errors, counted.codes);
+            }
+            reply
+        });
         if let Reply::Error(text) = &reply {
-            // Only its own reply decides whether the script has failed.
-            (calls.tally.errors, calls.tally.codes) = (counted.errors, counted.codes);
             calls.count_caught(Some(text.clone()));
         }
         reply

@@ -2,17 +2,23 @@
 
 use std::ops::Deref;
 
+use bytes::Bytes;
+use caskade_base::databases::Namespace;
 pub(super) use caskade_commands::Kind;
 use caskade_commands::Spec;
 use caskade_commands::spec::flags;
+use caskade_commands::spec::keys::Arguments;
 use caskade_commands::string::bit_sets::SetOperation;
 use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::{DATABASE_PREFIX_BYTES_MAX, push_stored_key};
 use caskade_kv::Call;
+use smallvec::SmallVec;
 
 use super::context::{Context, Handled};
 use super::errors::unknown_subcommand;
 use crate::resp::parser::Args;
 use crate::resp::written::Written;
+use crate::stats::Tally;
 
 /// Maximum in-flight operations of one command. A command with more keys runs in steps.
 pub(super) const IN_FLIGHT_MAX: usize = 512;
@@ -37,6 +43,8 @@ pub(in crate::resp) struct Command {
     pub(in crate::resp) uses_databases: bool,
     /// Whether it starts all its operations through its context, and uses no version of a record.
     pub(in crate::resp) joins_slices: bool,
+    /// Whether it is a pure command that only reads.
+    pub(in crate::resp) is_pure_read: bool,
 }
 
 impl Deref for Command {
@@ -57,7 +65,13 @@ impl Command {
     pub(super) fn of(spec: Spec, runs: Runs) -> Self {
         let uses_databases = spec.keys.are_any() || spec.has(flags::ALL_KEYS | flags::EXECUTES);
         let joins_slices = spec.name != "migrate" && (spec.group != "caskade" || spec.name == "cask.load");
-        Self { spec, runs, uses_databases, joins_slices }
+        let is_pure_read = matches!(runs, Runs::Call) && spec.kind == Kind::Read && !spec.writes();
+        Self { spec, runs, uses_databases, joins_slices, is_pure_read }
+    }
+
+    /// Returns whether it is evaluated where its keys are, as a pure function.
+    pub(super) fn is_pure(&self) -> bool {
+        matches!(self.runs, Runs::Call)
     }
 
     /// Returns whether the command sends a message.
@@ -114,13 +128,42 @@ impl Command {
     /// Runs the command, which was admitted.
     pub(super) fn run(&self, context: &mut Context<'_>, args: Args<'_>) -> Handled {
         context.client.last_command = self.name;
+        self.count(context.tally);
+        self.start(context, args)
+    }
+
+    pub(super) fn count(&self, tally: &mut Tally) {
         match self.kind {
-            Kind::Read => context.tally.gets += 1,
-            Kind::Write => context.tally.sets += 1,
-            Kind::Delete => context.tally.deletes += 1,
+            Kind::Read => tally.gets += 1,
+            Kind::Write => tally.sets += 1,
+            Kind::Delete => tally.deletes += 1,
             Kind::Other | Kind::Barrier => {}
         }
-        self.start(context, args)
+    }
+
+    /// Returns the call of a pure command on the stored keys of a database, with one copy of its arguments.
+    /// Returns `None` if it has no key, or an unfit one.
+    pub(super) fn stored_call(&self, namespace: Namespace, args: impl Arguments) -> Option<Call> {
+        let key_places = Vec::from_iter(self.keys.of(args).map(|place| place as u32));
+        if key_places.is_empty() || !key_places.is_sorted() {
+            return None;
+        }
+        let bytes: usize = (1..args.count()).map(|place| args.at(place).len()).sum();
+        let mut block = Vec::with_capacity(bytes + DATABASE_PREFIX_BYTES_MAX * key_places.len());
+        let (mut keys, mut ends) = (key_places.iter().peekable(), SmallVec::<usize, 16>::new());
+        for place in 1..args.count() {
+            if keys.next_if(|key| **key as usize == place).is_some() {
+                namespace.check(args.at(place)).ok()?;
+                push_stored_key(&mut block, namespace.stored, namespace.placement(), args.at(place));
+            } else {
+                block.extend_from_slice(args.at(place));
+            }
+            ends.push(block.len());
+        }
+        let (block, mut start) = (Bytes::from(block), 0);
+        let texts = ends.iter().map(|end| block.slice(std::mem::replace(&mut start, *end)..*end));
+        let args = std::iter::once(self.name.into()).chain(texts).collect();
+        Some(Call { args, key_places, writes: self.writes(), ..Call::default() })
     }
 
     /// Returns the call of a pure command.

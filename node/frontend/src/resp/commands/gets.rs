@@ -1,12 +1,13 @@
-//! Answers consecutive GETs as a batch: they are admitted, routed and timed once, under one check of the
-//! lease.
+//! Answers reads of this node's keys without an operation. Consecutive GETs are a batch: they are admitted,
+//! routed and timed once, under one check of the lease.
 //!
 //! Invariant: each reply is the one that the command would get alone. The batch ends before a command that
 //! needs more than a value in this node's memory, and that command takes the ordinary path.
 
 use caskade_base::databases::Namespace;
 use caskade_engine::replicated::PREFETCH_GROUP;
-use caskade_engine::spaces::{DATABASE_PREFIX_BYTES_MAX, stored_key};
+use caskade_engine::slots::partition_of;
+use caskade_engine::spaces::{DATABASE_PREFIX_BYTES_MAX, home_of, push_stored_key};
 use smallvec::SmallVec;
 
 use super::command::Command;
@@ -15,6 +16,7 @@ use super::{auth, busy};
 use crate::connection::pipeline::LARGE_BYTES;
 use crate::resp::client::Replies;
 use crate::resp::parser::{Args, Batch};
+use crate::resp::reply::encode_reply;
 
 type Keys<'a> = SmallVec<&'a [u8], PREFETCH_GROUP>;
 
@@ -58,27 +60,48 @@ pub(in crate::resp) fn answer_gets(
         return 0;
     }
     context.tally.commands += count as u64;
+    context.tally.gets += count as u64;
     context.tally.hits += hits;
     context.tally.misses += count as u64 - hits;
     count
 }
 
+/// Answers a pure command that reads one key. Returns `None` if this node has not tried it, and `false` if
+/// it takes the ordinary path after all. The connection has no command in flight.
+pub(in crate::resp) fn answer_read(
+    command: &Command,
+    context: &mut Context<'_>,
+    args: Args<'_>,
+) -> Option<bool> {
+    let mut keys = command.keys.of(args);
+    let (Some(place), None) = (keys.next(), keys.next()) else { return None };
+    let (server, session, namespace) =
+        (context.server, &context.client.session, context.client.database.namespace());
+    let partition =
+        if namespace.is_together { home_of(namespace.stored) } else { partition_of(args.get(place)) };
+    let access = server.access();
+    let may_try = server.sequencer.is_primary(partition)
+        && command.arity_fits(args)
+        && is_plain(command, context, args)
+        && (access.is_free(session) || access.is_admitted(session) && auth::permits(command, session, args));
+    if !may_try {
+        return None;
+    }
+    let call = server.tune(command.stored_call(namespace, args)?);
+    let Some(reply) = server.sequencer.call_here(partition, call) else { return Some(false) };
+    encode_reply(&reply, &mut context.to, context.tally);
+    context.tally.commands += 1;
+    context.tally.gets += 1;
+    Some(true)
+}
+
 /// Returns the stored keys of these names, which share the empty `buffer`.
 fn stored_keys<'b>(namespace: Namespace, names: &[&[u8]], buffer: &'b mut Vec<u8>) -> Keys<'b> {
-    let stored = |name: &[u8]| stored_key(namespace.stored, namespace.placement(), name);
-    // The prefix of a spread key has its partition.
-    let common_prefix = namespace.is_together.then(|| stored(b""));
     buffer.reserve(names.iter().map(|name| DATABASE_PREFIX_BYTES_MAX + name.len()).sum());
     let mut places: SmallVec<_, PREFETCH_GROUP> = SmallVec::new();
     for name in names {
         let start = buffer.len();
-        match &common_prefix {
-            Some(prefix) => {
-                buffer.extend_from_slice(prefix);
-                buffer.extend_from_slice(name);
-            }
-            None => buffer.append(&mut stored(name)),
-        }
+        push_stored_key(buffer, namespace.stored, namespace.placement(), name);
         places.push(start..buffer.len());
     }
     let buffer = &*buffer;
@@ -86,7 +109,7 @@ fn stored_keys<'b>(namespace: Namespace, names: &[&[u8]], buffer: &'b mut Vec<u8
 }
 
 /// Returns whether neither the connection nor the node needs to see each command.
-fn is_plain(get: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
+fn is_plain(command: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
     let (server, client) = (context.server, &context.client);
     client.queue.is_none()
         && client.subscriber.is_none()
@@ -98,5 +121,5 @@ fn is_plain(get: &Command, context: &Context<'_>, args: Args<'_>) -> bool {
         && client.order.slice.is_empty()
         && !server.is_monitored()
         && !server.plane.blocking().has_turns()
-        && busy::check(get, context, args).is_ok()
+        && busy::check(command, context, args).is_ok()
 }

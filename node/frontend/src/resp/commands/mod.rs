@@ -83,7 +83,7 @@ pub(super) use self::command::Command;
 pub(super) use self::context::{Context, Handled, Reply};
 pub(super) use self::databases::renew;
 pub(super) use self::failover::watch as watch_for_sentinel;
-pub(super) use self::gets::answer_gets;
+pub(super) use self::gets::{answer_gets, answer_read};
 pub(super) use self::keys::is_untouched;
 pub(super) use self::latency::key_for_slowlog;
 pub(super) use self::monitor::write as write_sightings;

@@ -31,15 +31,23 @@ impl Resp {
         errors
     }
 
-    /// Counts the GETs from the current command on that were answered together, and advances behind them.
-    pub(super) fn note_gets(&mut self, get: &Command, count: usize, began: Instant, pipeline: &mut Pipeline) {
+    /// Counts the reads from the current command on that were answered together, and advances behind them.
+    pub(super) fn note_reads(
+        &mut self,
+        command: &Command,
+        count: usize,
+        began: Instant,
+        pipeline: &mut Pipeline,
+    ) {
         let took = pipeline.read_clock().saturating_duration_since(began) / count as u32;
         let is_slow = self.server.slowlog.wants(took);
         for _ in 0..count {
-            pipeline.calls.count(get.name, took, Ended::Done);
+            pipeline.calls.count(command.name, took, Ended::Done);
             if is_slow {
-                let key = self.batch.current().map(|args| args.bytes(1));
-                self.log_slow(&Counted { name: get.name, arguments: 1, key }, took);
+                let args = self.batch.current();
+                let key = args.and_then(|args| Some(args.bytes(command.keys.of(args).next()?)));
+                let arguments = args.map_or(0, |args| args.len() - 1);
+                self.log_slow(&Counted { name: command.name, arguments, key }, took);
             }
             self.batch.advance();
         }
