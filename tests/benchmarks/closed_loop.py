@@ -2,7 +2,7 @@
 
 Each connection sends its next pipeline when it has all replies to the former one. The load shares the processors
 with the servers, so pipelines are encoded beforehand, and replies are counted by their lines. That allows statuses,
-numbers and strings of letters and digits as replies, but no arrays. An absent key counts as an error.
+numbers and strings of letters and digits as replies, but no arrays, except that of `CONFIRM`. An absent key counts as an error.
 """
 
 import contextlib
@@ -21,6 +21,9 @@ from .processes import Failure
 STAMP = b"__stamp_of_send_"
 READ_BYTES = 1 << 16
 SPARE_FILES = 1000
+# Lets Redis wait until its replica has synced the writes of a pipeline. Its reply counts as three.
+CONFIRM = ("WAITAOF", 1, 1, 0)
+CONFIRM_REPLIES = 3
 
 
 class Replies:
@@ -46,7 +49,8 @@ class Client:
     """A connection that sends its pipelines in turn, and then begins again."""
 
     def __init__(self, port: int, pipelines: Iterable[Sequence[Command]], errors: Counter[bytes]) -> None:
-        self.pipelines = itertools.cycle([(encode(*commands), len(commands)) for commands in pipelines])
+        counted = [(encode(*it), sum(CONFIRM_REPLIES if words == CONFIRM else 1 for words in it)) for it in pipelines]
+        self.pipelines = itertools.cycle(counted)
         self.replies = Replies(errors)
         self.unanswered = 0
         self.socket = socket.create_connection(("127.0.0.1", port))

@@ -162,10 +162,10 @@ def name_of(program: str) -> str:
     return f"{text.split()[0].capitalize()} {version}"
 
 
-def start_peer(stack: contextlib.ExitStack, program: str, *flags: object) -> Servers:
+def start_peer(stack: contextlib.ExitStack, program: str, *flags: object, under: Sequence[str] = ()) -> Servers:
     """Starts a server that has the flags of Redis."""
     port = free_port()
-    command = [program, "--bind", "127.0.0.1", "--port", port, *flags]
+    command = [*under, program, "--bind", "127.0.0.1", "--port", port, *flags]
     process = start_server(stack, new_folder(stack) / "log", replies(port, "PONG", "ping"), *command)
     return Servers([port], [process.pid], name=name_of(program))
 
@@ -197,22 +197,45 @@ def start_replicated(stack: contextlib.ExitStack, program: str) -> Servers:
 
 
 class Callgrind:
-    """One node whose instructions are counted, in all its threads."""
+    """One node, or one server of the named program, whose instructions are counted in all its threads."""
 
-    def __init__(self, stack: contextlib.ExitStack, caskd: Path, flags: str = "") -> None:
-        self.folder = new_folder(stack)
+    def __init__(self, stack: contextlib.ExitStack, program: Path | str, flags: str = "", is_marked: bool = False) -> None:
+        self.folder, self.dumps = new_folder(stack), 0
         clock = self.folder / "slow_clock.so"
         output("cc", "-O2", "-shared", "-fPIC", "-o", clock, Path(__file__).with_name("slow_clock.c"))
-        tool = f"env LD_PRELOAD={clock} valgrind --tool=callgrind --fair-sched=yes --instr-atstart=no"
-        under = [*tool.split(), f"--callgrind-out-file={self.folder}/counts"]
-        # The node is about 50 times slower than usual, and must keep its lease.
-        flags += " --sync never --lease-ms 60000 --request-timeout-ms 60000"
-        self.node = Cluster(stack, caskd, 1, flags, under=under).servers()
+        tool = f"valgrind --tool=callgrind --fair-sched=yes --instr-atstart=no --callgrind-out-file={self.folder}/counts"
+        if isinstance(program, Path):
+            marker = "caskade_frontend::resp::commands::memory::lolwut"
+            under = f"env LD_PRELOAD={clock} {tool}" + f" --dump-before={marker}" * is_marked
+            # The node is about 50 times slower than usual, and must keep its lease.
+            flags += " --sync never --lease-ms 60000 --request-timeout-ms 60000"
+            self.node = Cluster(stack, program, 1, flags, under=under.split()).servers()
+        else:
+            under = tool + " --dump-before=lolwutCommand" * is_marked
+            self.node = start_peer(stack, program, "--save", "", "--appendonly", "yes", under=under.split())
+        self.marker = self.node.connect()
+        if is_marked:
+            output("callgrind_control", "--instr=on", self.node.pids[0])
+
+    def take_dump(self) -> int:
+        self.dumps += 1
+        text = (self.folder / f"counts.{self.dumps}").read_text()
+        return int(re.findall(r"^totals: (\d+)", text, re.MULTILINE)[0])
 
     def count(self, work: Callable[[], object]) -> int:
         for flag in ("--instr=on", "--zero"):
             output("callgrind_control", flag, self.node.pids[0])
         work()
         output("callgrind_control", "--dump", self.node.pids[0])
-        newest = max(self.folder.glob("counts.*"), key=lambda path: int(path.suffix[1:]))
-        return int(re.findall(r"^totals: (\d+)", newest.read_text(), re.MULTILINE)[0])
+        return self.take_dump()
+
+    def count_once(self, work: Callable[[], object]) -> int:
+        """Counts short work, and one LOLWUT. Needs `is_marked`, and takes milliseconds where `count` takes seconds."""
+        self.marker.ask("LOLWUT", "VERSION", 1)
+        work()
+        self.marker.ask("LOLWUT", "VERSION", 1)
+        self.take_dump()
+        count = self.take_dump()
+        for dump in self.folder.glob("counts.*"):
+            dump.unlink()
+        return count

@@ -42,7 +42,6 @@ long syscall(long number, ...) {
     va_start(list, number);
     for (int index = 0; index < 6; index++) args[index] = va_arg(list, long);
     va_end(list);
-    // A wait without a time limit is mostly one for a lock, in the middle of some work.
-    if (number == SYS_futex && (args[1] & FUTEX_CMD_MASK) != FUTEX_WAKE && args[3] != 0) first_ns = 0;
+    if (number == SYS_futex && (args[1] & FUTEX_CMD_MASK) != FUTEX_WAKE) first_ns = 0;
     return real(number, args[0], args[1], args[2], args[3], args[4], args[5]);
 }

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ..case import Run, case, span
 from ..client import REPLY_S_MAX, Command
-from ..closed_loop import STAMP, ClosedLoop
+from ..closed_loop import CONFIRM, CONFIRM_REPLIES, STAMP, ClosedLoop
 from ..delays import SlowSyncs
 from ..load import VALUE, Figures, name, strings
 from ..processes import Failure
@@ -30,8 +30,8 @@ class Sizes(NamedTuple):
 Load = Callable[[Servers, Sizes], Figures]
 
 
-def pipelines(*commands: str) -> Load:
-    """Returns a load whose pipelines have these GETs and SETs, on random keys."""
+def pipelines(*commands: str, redis_waits: bool = False) -> Load:
+    """Returns a load whose pipelines have these GETs and SETs, on random keys. Those of Redis may end with WAITAOF."""
     value = STAMP + VALUE[len(STAMP) :].encode()
 
     def draw(keys: int) -> list[Command]:
@@ -39,13 +39,14 @@ def pipelines(*commands: str) -> Load:
         return [(command, key, value) if command == "SET" else (command, key) for command, key in named]
 
     def measure(servers: Servers, sizes: Sizes) -> Figures:
-        clients = ((draw(sizes.keys) for _ in range(PIPELINES_OF_A_CLIENT)) for _ in range(sizes.clients))
+        end: list[Command] = [CONFIRM] if redis_waits and servers.name != "Caskade" else []
+        clients = ((draw(sizes.keys) + end for _ in range(PIPELINES_OF_A_CLIENT)) for _ in range(sizes.clients))
         with contextlib.ExitStack() as stack:
             load = ClosedLoop(stack, servers.ports, clients)
             load.run(PIPELINES_WARM_UP_S)
             began = time.monotonic()
             before_s = servers.cpu_s()
-            replies = load.run(sizes.seconds)
+            replies = load.run(sizes.seconds) * len(commands) / (len(commands) + CONFIRM_REPLIES * len(end))
             cpu_s = servers.cpu_s() - before_s
             took_s = time.monotonic() - began
             load.drain(REPLY_S_MAX)

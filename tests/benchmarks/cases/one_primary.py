@@ -50,3 +50,26 @@ def one_primary(
     if ratios and queue is not None:
         text = f"GET and SET {span(ratios.values())}, BullMQ {queue:.1f} times Redis with a replica"
         run.headlines.append((f"one primary, with {delay_ms} ms more for each sync", text))
+
+
+@case("cc", "redis-server-8", seconds=2.5, keys=200, clients=6, depths=("1",))
+def equal_promise(
+    run: Run,
+    *,
+    rounds: int = 3,
+    seconds: float = 3.0,
+    keys: int = 20_000,
+    clients: int = 50,
+    delay_ms: int = 2,
+    depths: tuple[str, ...] = ("1", "16"),
+) -> None:
+    """Three nodes, against Redis 8 whose clients wait for the sync of its replica with WAITAOF 1 1."""
+    syncs = SlowSyncs(run.stack)
+    with syncs.preloaded():
+        redis = run.replicated_redis("redis-server-8")
+        placements = {"one primary": at_master(run.caskade(3, FLAGS)), "spread": run.caskade(3).servers()}
+    syncs.delay(delay_ms)
+    run.comparison("Redis with WAITAOF")
+    for label, servers in placements.items():
+        rows = [(f"{it} SET, {label}", mixtures.pipelines(*["SET"] * int(it), redis_waits=True)) for it in depths]
+        mixtures.compare(run, (redis, servers), rows, rounds, mixtures.Sizes(keys, clients, seconds))
