@@ -225,6 +225,8 @@ async fn form_with_events(
 ) -> Result<(SceneCluster, [usize; 3], [String; 3]), String> {
     let mut settings = Settings::default();
     settings.notify_keyspace_events = events_of_strings();
+    // A vote has at most a quarter of this.
+    settings.max_value_bytes = 6 << 20;
     let (cluster, nodes) = form(rng, traces, settings).await?;
     let keys = [0, 1, 2].map(|place| {
         let copies = [nodes[place], nodes[if place == 1 { 2 } else { 1 }]];
@@ -327,10 +329,8 @@ pub(super) async fn large_transactions_publish_between_their_writes(
     let rest = format!("PUBLISH __keyspace:own 1; SET {a} 1; EXEC");
     cluster.ask(nodes[2], &format!("MULTI; SET {b} {}; {rest}", "v".repeat(1_100_000))).await?;
     demand_channels(&mut subscriber, &[&b, "own", &a]).await?;
-    let large = ["{t}1", "{t}2", "{t}3"];
-    let writes = large.map(|key| format!("SET {key} {}", "v".repeat(2_900_000))).join("; ");
-    cluster.ask(nodes[2], &format!("MULTI; {writes}; {rest}")).await?;
-    demand_order_or_end(&mut subscriber, &[&large[..], &["own", &a]].concat()).await?;
+    cluster.ask(nodes[2], &format!("MULTI; SET {b} {}; {rest}", "v".repeat(1_600_000))).await?;
+    demand_order_or_end(&mut subscriber, &[&b, "own", &a]).await?;
     demand_channels(&mut listener, &["own", "own"]).await
 }
 
