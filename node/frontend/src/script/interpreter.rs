@@ -7,8 +7,8 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value, VmState};
 
+use super::result::from_lua;
 use super::run::{LIBRARY, MEMORY_MAX, NOT_ENOUGH, Run, SCRIPT, Watch, ended, note_error, raise_reply};
-use super::values::from_lua;
 use super::{Commands, Reply, Void, native, stack};
 
 /// Memory with which an interpreter is kept for further scripts, in bytes.

@@ -18,6 +18,7 @@ mod native;
 mod number;
 mod patterns;
 mod random;
+mod result;
 mod run;
 mod stack;
 mod string_table;

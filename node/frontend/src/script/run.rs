@@ -1,5 +1,6 @@
 //! The run of a script, as the functions that it calls see it: its commands, its end, its errors.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -42,6 +43,11 @@ pub(super) const LACKS_MEMORY: &str = "ERR Error running script: it needs more m
 /// Lua's error for an allocation beyond its limit.
 pub(super) const NOT_ENOUGH: &str = "not enough memory";
 const LATE: &str = "ERR Error running script: it ran for longer than a script may; nothing was changed";
+
+thread_local! {
+    /// Calls of [`step`] in the present run. Most then need not find their [`Run`].
+    static STEPS: Cell<u32> = const { Cell::new(0) };
+}
 
 /// Called once by a run that takes long, on its thread. May block; `false` ends the run.
 type OnLong = Box<dyn FnOnce(&Watch) -> bool + Send>;
@@ -129,8 +135,6 @@ pub(super) struct Run {
     pub(super) random: Option<u64>,
     /// The reply to the last command, or its panic.
     pub(super) reply: Option<std::thread::Result<Reply>>,
-    /// Calls of [`step`].
-    steps: u32,
     memory_max: usize,
     /// The memory that the node has given to the interpreter. Below `memory_max` no script may notice it.
     granted: usize,
@@ -138,6 +142,7 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(commands: Option<Box<dyn Commands>>, watch: &Arc<Watch>, granted: usize) -> Self {
+        STEPS.set(0);
         Self {
             granted,
             commands,
@@ -146,7 +151,6 @@ impl Run {
             json: JsonSettings::default(),
             random: None,
             reply: None,
-            steps: 0,
             memory_max: MEMORY_MAX,
         }
     }
@@ -182,16 +186,20 @@ pub(super) fn ended(lua: &Lua) -> Option<&'static str> {
 /// # Errors
 /// The result exceeds the memory of the run, or the run has to end.
 pub(super) fn step(lua: &Lua, bytes: usize) -> Result<(), &'static str> {
+    STEPS.set(STEPS.get().wrapping_add(1));
+    let is_due = STEPS.get().is_multiple_of(CHECK_STEPS);
+    if bytes <= UNCHECKED_BYTES && !is_due {
+        return Ok(());
+    }
     if bytes > MEMORY_MAX && lua.app_data_ref::<Run>().is_none_or(|run| bytes > run.memory_max) {
         return Err(NOT_ENOUGH);
     }
-    let Some(mut run) = lua.app_data_mut::<Run>() else { return Ok(()) };
+    let Some(run) = lua.app_data_ref::<Run>() else { return Ok(()) };
     // A buffer that grows exists twice, and its text is copied into the interpreter.
     if bytes > UNCHECKED_BYTES && 3 * bytes + lua.used_memory() > run.granted {
         return Err(run.watch.ended.get_or_init(|| LACKS_MEMORY));
     }
-    run.steps = run.steps.wrapping_add(1);
-    if run.steps.is_multiple_of(CHECK_STEPS) { run.watch.check().map_or(Ok(()), Err) } else { Ok(()) }
+    if is_due { run.watch.check().map_or(Ok(()), Err) } else { Ok(()) }
 }
 
 /// Error of a function that a script called.
