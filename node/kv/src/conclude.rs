@@ -384,7 +384,7 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
             View::run((call, function), &at, &CountedPages::new(pages, call), (&mut changes, &mut events))
         });
         if matches!(called, Ok(Ok(_))) {
-            self.draft.apply(&call.args, &mut changes);
+            self.draft.apply(call, &mut changes);
         } else {
             events.truncate(earlier_events);
             self.draft.count_open_memory(changes.keys.iter().any(|named| named.open.get().is_some()));

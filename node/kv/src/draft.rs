@@ -16,7 +16,7 @@ use crate::collection::{Open, PAGE_BYTES, PageCache, Source};
 use crate::footprint::{DraftMeter, Footprint};
 use crate::staging::Originals;
 use crate::view::{Changes, Named};
-use crate::{At, Effect, Entry, Event, Functions, KeyEvent, KeyMap, Stop};
+use crate::{At, Call, Effect, Entry, Event, Functions, KeyEvent, KeyMap, Stop};
 
 /// Memory of the open collections above which they are closed.
 const OPEN_BYTES_MAX: u64 = 1 << 20;
@@ -319,14 +319,14 @@ impl Draft {
     }
 
     /// Takes the changes of a call, and keeps its collections open.
-    pub(super) fn apply(&mut self, args: &[Bytes], Changes { keys, written, removed }: &mut Changes) {
+    pub(super) fn apply(&mut self, call: &Call, Changes { keys, written, removed }: &mut Changes) {
         let mut has_open = false;
         for Named { argument, index, open, .. } in keys.iter_mut() {
             let Some(open) = open.get() else { continue };
             let state = &mut self.keys[*index];
             has_open = true;
             if state.open.is_none() {
-                self.opened.push(args[*argument].clone());
+                self.opened.push(call.args[*argument].clone());
                 self.open_bytes +=
                     OPEN_BYTES + 2 * state.entry.as_ref().map_or(0, |it| it.value.len() as u64);
                 state.open = (!open.is_changed).then(|| Arc::clone(open));
@@ -339,6 +339,8 @@ impl Draft {
         }
         removed.drain(..).for_each(|(key, entry)| self.write(&key, entry.into()));
         self.count_open_memory(has_open);
+        // A map in its head has not reserved memory for its new items: their request has.
+        self.open_bytes += if has_open && !written.is_empty() { call.bytes() } else { 0 };
     }
 
     /// Counts the memory of the present step, if it may stay in open collections: its pages and items.

@@ -72,7 +72,6 @@ impl Tree<'_> {
         if former.as_deref() == Some(value) {
             return Ok(former);
         }
-        self.keep_item(name, value)?;
         let Node::Leaf(leaf) = &mut *self.root else { return Err(Stop::Damaged) };
         leaf.splice(found.map_or(leaf.len()..leaf.len(), |index| index..index + 1), Some((name, value)));
         if self.root.exceeds(Edit::root_weight(self.pages.page_bytes, 0)) {
