@@ -1,10 +1,10 @@
 //! The list of the families of pure commands, and the lookup in their rows.
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use caskade_kv::ALARM_FUNCTION;
 use caskade_kv::{Function, KeyHasher};
+use indexmap::IndexMap;
 
 use crate::hash::fields::answer_alarm;
 use crate::spec::Command;
@@ -34,7 +34,7 @@ pub(crate) fn callable() -> impl Iterator<Item = &'static Command> {
 
 /// Returns the function of the command with this lower-case name.
 pub fn function(name: &[u8]) -> Option<Function> {
-    static BY_NAME: LazyLock<HashMap<&[u8], Function, KeyHasher>> = LazyLock::new(|| {
+    static BY_NAME: LazyLock<IndexMap<&[u8], Function, KeyHasher>> = LazyLock::new(|| {
         let commands = callable().map(|command| (command.spec.name.as_bytes(), command.function));
         let unnamed = crate::sort::FUNCTIONS.into_iter().chain(crate::blocking::FUNCTIONS);
         let unnamed = unnamed.map(|(name, function)| (name.as_bytes(), function));

@@ -49,7 +49,7 @@ class Tour:
     def measure(self, label: str, request: bytes) -> None:
         replies = []
         count = self.counter.count_once(lambda: replies.append(exchange(self.connection, request)))
-        if not is_error(replies[0].replace(b"+OK\r\n+QUEUED\r\n", b"", 1)):
+        if not is_error(replies[0].removeprefix(b"+OK\r\n").removeprefix(b"+QUEUED\r\n")):
             self.counts[label] = min(count, self.counts.get(label, count))
 
     def run_line(self, before: list[str], text: str, after: list[str], way: int) -> None:
@@ -86,7 +86,7 @@ def ratios(ours: dict[str, int], theirs: dict[str, int]) -> Iterator[tuple[float
 
 @case("cc", "valgrind", "redis-server-8", sizes=("small",), rounds=1, only="HGET ")
 def all_commands(
-    run: Run, *, sizes: tuple[str, ...] = tuple(SIZES), rounds: int = 3, only: str = "", rows: int = 20
+    run: Run, *, sizes: tuple[str, ...] = tuple(SIZES), rounds: int = 4, only: str = "", rows: int = 20
 ) -> None:
     """Thousands of instructions for each command on one node, with those of a round trip. Lists the worst ratios."""
 

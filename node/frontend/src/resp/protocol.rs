@@ -3,6 +3,7 @@
 mod counting;
 mod holds;
 mod listening;
+mod reads;
 mod strangers;
 
 use std::future::Future;
@@ -43,9 +44,6 @@ use crate::databases::Selected;
 use crate::node::Node;
 use crate::stats::{Ended, Tally};
 
-/// Commands that take the ordinary path after a read that was tried at once in vain.
-const ORDINARY_READS: u8 = 32;
-
 type Pipeline = crate::connection::pipeline::Pipeline<Waiting>;
 
 /// The Redis state of a connection.
@@ -69,7 +67,7 @@ pub(super) struct Resp {
     deliveries: Vec<Delivery>,
     /// Whether the next command has let the blocked clients of its keys go first.
     has_yielded: bool,
-    /// The commands that still take the ordinary path, because a read was too large or too cold for the other.
+    /// The commands that still take the ordinary path, because a read was too large or too cold.
     ordinary_reads: u8,
     /// Whether the client has given up, so that no blocking command may start.
     is_gone: bool,
@@ -562,34 +560,6 @@ impl Resp {
         let Some(index) = group.peek().and_then(|args| command.keys.of(*args).next()) else { return };
         let keys: SmallVec<_, PREFETCH_GROUP> = group.map(|args| args.get(index)).collect();
         self.server.plane.prefetch(&keys, !command.writes());
-    }
-
-    /// Answers the current command, and the GETs behind a GET, if that is possible at once. Returns whether
-    /// it was.
-    fn answer_reads(&mut self, command: &'static Command, pipeline: &mut Pipeline) -> bool {
-        let mut context = context(&self.server, &mut self.client, &mut pipeline.output, &mut pipeline.tally);
-        let count = match self.batch.current() {
-            _ if command.name == "get" => {
-                commands::answer_gets(command, &mut context, &self.batch, pipeline.full_bytes)
-            }
-            Some(args) if command.is_pure_read && self.ordinary_reads == 0 => {
-                let is_answered = commands::answer_read(command, &mut context, args);
-                self.ordinary_reads = if is_answered == Some(false) { ORDINARY_READS } else { 0 };
-                usize::from(is_answered == Some(true))
-            }
-            _ => {
-                self.ordinary_reads = self.ordinary_reads.saturating_sub(1);
-                0
-            }
-        };
-        let began = pipeline.clock;
-        if count == 0 {
-            return false;
-        }
-        self.note_reads(command, count, began, pipeline);
-        (self.client.last_command, self.has_yielded) = (command.name, false);
-        pipeline.answered += count as u64;
-        true
     }
 
     /// Starts the current command of the batch.
