@@ -70,6 +70,8 @@ pub(super) struct Queue {
     pub(super) is_sending: bool,
     /// The time at which the batch in flight has left.
     pub(super) sent_at: Option<Instant>,
+    /// Whether a write was answered while it waited for that batch.
+    pub(super) has_stalled: bool,
     /// The id of the newest batch.
     pub(super) newest: Option<(u64, u64)>,
     /// The way on which the broker was reached last, and the time at which that way was first taken.

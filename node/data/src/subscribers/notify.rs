@@ -159,10 +159,13 @@ impl Shared {
         }
     }
 
-    /// Ends the subscribers of events, because later writes may have overtaken some. Call it once these are
-    /// relayed: a client that subscribes before that gets them, too.
+    /// Ends the subscribers of events, because later writes can overtake some. Call it before these writes
+    /// can begin, and again once the late events are relayed: a client may have subscribed meanwhile.
     pub(crate) fn report_late_events(self: &Arc<Self>) {
         if self.relays_events() && !DataBug::LateEventsPassSilently.is_planted() {
+            tracing::info!(
+                "the relay of messages is late; the subscribers of keyspace events are disconnected"
+            );
             self.tell_all(Notice::LateEvents);
         }
     }

@@ -63,11 +63,18 @@ impl Shared {
 
     /// Waits for posted announcements as long as the outbox moves. So a burst is a queue, and a broker that
     /// hangs holds up no write for more than [`ANSWER_TIMEOUT`].
-    pub(super) async fn await_while_sending(&self, relayed: impl Future) {
+    pub(super) async fn await_while_sending(self: &Arc<Self>, relayed: impl Future) {
         let mut relayed = std::pin::pin!(relayed);
         let stall =
             || self.notifications.outbox.0.lock().sent_at.unwrap_or_else(Instant::now) + ANSWER_TIMEOUT;
-        while timeout_at(stall(), &mut relayed).await.is_err() && Instant::now() < stall() {}
+        while timeout_at(stall(), &mut relayed).await.is_err() {
+            if Instant::now() >= stall() {
+                if !std::mem::replace(&mut self.notifications.outbox.0.lock().has_stalled, true) {
+                    self.report_late_events();
+                }
+                return;
+            }
+        }
     }
 
     /// Queues announcements for the broker. Returns a receiver of the numbers of subscribers for each, which
@@ -148,7 +155,7 @@ impl Shared {
     fn next_batch(&self) -> Option<(Arc<Batch>, Vec<Waiter>, Instant)> {
         let (mut queue, mut bytes) = (self.notifications.outbox.0.lock(), 0);
         queue.is_sending = !queue.waiting.is_empty();
-        queue.sent_at = queue.is_sending.then(Instant::now);
+        (queue.sent_at, queue.has_stalled) = (queue.is_sending.then(Instant::now), false);
         let fitting = queue.waiting.iter().take_while(|(it, _)| {
             bytes += size_of_announcement(it);
             bytes <= ANNOUNCED_BYTES_MAX

@@ -79,7 +79,9 @@ impl Committer {
                 shared.report_late_events();
             }
         });
-        _ = timeout_at(deadline, sending.insert(maybe_done(begun.boxed()))).await;
+        if timeout_at(deadline, sending.insert(maybe_done(begun.boxed()))).await.is_err() {
+            self.shared.report_late_events();
+        }
     }
 
     /// Publishes the messages of a transaction, with these events between them. The result has only the

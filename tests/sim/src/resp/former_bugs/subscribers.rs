@@ -306,6 +306,7 @@ pub(super) async fn relay_of_an_event_stalls(rng: &mut StdRng, traces: &Traces) 
         // This declares the channel while the link is quick.
         cluster.ask(slow, &first).await?;
         demand_channels(&mut subscriber, &[&of_slow]).await?;
+        let mut nearby = subscribe(&cluster, quick, "PSUBSCRIBE __keyspace*").await?;
         let [from, to] = [slow, broker].map(|node| cluster.id(node));
         cluster.world().network.delay_link(from, to, 80 * ONE_WAY);
         let _writer = cluster.send(slow, &first)?;
@@ -313,6 +314,10 @@ pub(super) async fn relay_of_an_event_stalls(rng: &mut StdRng, traces: &Traces) 
         cluster.ask(quick, &format!("SET {of_slow} 2")).await?;
         cluster.ask(quick, &format!("SET {of_quick} 1")).await?;
         demand_order_or_end(&mut subscriber, &[&of_slow, &of_slow, &of_quick]).await?;
+        while let Some(event) = nearby.read_within(NOTICE_MAX).await {
+            let is_early = format!("{event:?}").contains(&format!(":{of_quick}\""));
+            demand(!is_early, || "a subscriber gets an event from behind its gap".to_owned())?;
+        }
         demand_silence("a subscriber of no events", &mut bystander).await?;
     }
     Ok(())
