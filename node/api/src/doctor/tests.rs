@@ -124,7 +124,7 @@ fn together_is_advised_only_for_mostly_wide_transactions_on_data_that_fit_one_no
     let hindrances: [Plant; 4] = [
         |of| count(of, "caskade_transaction_commits", "50000"),
         |of| row(of).disk_free_bytes = 1 << 30,
-        |of| (row(of).records_live, row(of).pressure.memory_limit_bytes) = (1 << 30, 1 << 30),
+        |of| (of.nodes.nodes[0].records_live, row(of).pressure.memory_limit_bytes) = (1 << 30, 1 << 30),
         |of| row(of).sets = 100_000_000,
     ];
     for hinder in hindrances {
@@ -184,6 +184,7 @@ const PLANTED: &[(&str, Plant)] = &[
     ("disk-low", |of| row(of).disk_state = "low".into()),
     ("disk-slow", |of| row(of).disk_state = "slow".into()),
     ("disk-full-soon", |of| row(of).disk_days_left = Some(2.5)),
+    ("faster-together", span_partitions),
     ("database-near-limit", |of| of.status.limits[0].policy = Policy::NoEviction),
     ("cache-shortens-history", |of| set(of, "history_keep_s", "3600")),
     ("cache-enlarges-backups", |of| of.status.limits[0].evicted_keys = 5_000_000),
@@ -197,7 +198,6 @@ const PLANTED: &[(&str, Plant)] = &[
     ("index-differs", |of| set(of, "index", "ordered")),
     ("timeouts-differ", |of| set(of, "request_timeout_ms", "100")),
     ("settings-differ", |of| set(of, "redirect", "standalone")),
-    ("faster-together", span_partitions),
     ("clients-need-standalone", |of| member(of).note_clients("id=5 addr=10.0.0.9:4 lib-name=rueidis")),
     ("clients-near-limit", |of| count(of, "connected_clients", "9500")),
     ("few-open-files", |of| count(of, "maxclients", "500")),
