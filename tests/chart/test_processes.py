@@ -1,6 +1,7 @@
 """The rendered commands, probes and hooks work with real nodes."""
 
 import json
+import re
 import subprocess
 import unittest
 import uuid
@@ -26,6 +27,21 @@ def upgrade_check(values, *flags):
 class Processes(unittest.TestCase):
     def assert_keys(self, node):
         self.assertEqual(eventually(lambda: node.caskctl("mget", *KEYS)).split(), list(KEYS.values()))
+
+    def assert_refusals_print_their_remedy(self, release):
+        # The release has another name than its pods, because Helm's records have that of the release.
+        jobs = render("default", "--set=nodes=1,fullnameOverride=caskade", release="store")
+        kubectl = "kubectl --namespace shop"
+        leave = [f"{kubectl} exec caskade-0 -- caskctl plan leave caskade-{it}:7900 --commit --wait" for it in (1, 2)]
+        unlock = f"{kubectl} delete secret --selector owner=helm,name=store,status=pending-rollback"
+        retry = "helm --namespace shop rollback store 1"
+        for job, commands in ("Job/caskade-rollback", [[unlock], [*leave, retry]]), ("Job/caskade-check", [leave]):
+            with self.assertRaises(Failed) as refusal:
+                release.run_job(jobs[job])
+            # Helm 4 escapes line breaks and double quotes in the log of a hook, so that nobody could paste them.
+            [message] = str(refusal.exception).splitlines()[1:]
+            self.assertNotIn('"', message)
+            self.assertEqual([it.split(" && ") for it in re.findall("`(.*?)`", message)], commands)
 
     def test_keys_survive_the_replacement_of_every_volume_and_return_from_a_backup(self):
         release = Release(self, "production")
@@ -79,6 +95,7 @@ class Processes(unittest.TestCase):
         for job in "Job/caskade-rollback", "Job/caskade-check":
             with self.assertRaisesRegex(Failed, "caskade-2 is still a member"):
                 release.run_job(render("default", "--set=nodes=2")[job])
+        self.assert_refusals_print_their_remedy(release)
 
         nodes[0].crash()
         for index in 1, 2:

@@ -37,8 +37,13 @@ spec:
             - "{{ $.Values.nodes }}"
             - {{ $mode }}
             {{- include "caskade.connection" $ | nindent 12 }}
-          # The secrets may not exist before an installation.
           env:
+            - {name: NAMESPACE, value: {{ quote $.Release.Namespace }}}
+            {{- if eq $job "rollback" }}
+            - {name: RELEASE, value: {{ quote $.Release.Name }}}
+            - {name: REVISION, value: {{ quote $.Release.Revision }}}
+            {{- end }}
+            # The secrets may not exist before an installation.
             - name: CASKADE_PASSWORD
               valueFrom:
                 secretKeyRef: {name: {{ include "caskade.secret" $ | quote }}, key: {{ quote $.Values.auth.keys.password }}, optional: true}
