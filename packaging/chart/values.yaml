@@ -82,6 +82,7 @@ monitoring:
   enabled: false
   # Also creates a PrometheusRule.
   alerts: true
+  # Time between two scrapes. The alerts need 2m or less.
   interval: 15s
   # Labels by which your Prometheus selects both.
   labels: {}

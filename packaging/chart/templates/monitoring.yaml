@@ -29,6 +29,10 @@ spec:
           secret: {name: {{ quote . }}, key: ca.crt}
       {{- end }}
 {{- if .Values.monitoring.alerts }}
+{{- $interval := .Values.monitoring.interval }}
+{{- if gt (mul (regexFind "[0-9]+" $interval | atoi) (hasSuffix "m" $interval | ternary 60 1)) 120 }}
+{{- fail "monitoring.interval exceeds 2m, so the alerts on rates lack samples; lower it, or set monitoring.alerts=false" }}
+{{- end }}
 {{- $own := printf "job=%q,namespace=%q" $name .Release.Namespace }}
 ---
 apiVersion: monitoring.coreos.com/v1

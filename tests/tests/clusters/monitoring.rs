@@ -164,7 +164,8 @@ fn queries_of_panels() -> Result<Vec<String>> {
     let panels = dashboard["panels"].as_array().context("no panels")?.iter();
     let targets = panels.filter_map(|panel| panel["targets"].as_array()).flatten();
     let queries = targets.filter_map(|target| target["expr"].as_str());
-    Ok(queries.map(|query| query.replace("$job", "caskade").replace("$instance", ".*")).collect())
+    let queries = queries.map(|query| query.replace("$job", "caskade").replace("$instance", ".*"));
+    Ok(queries.map(|query| query.replace("$__rate_interval", "4m")).collect())
 }
 
 #[test]
