@@ -46,8 +46,9 @@ const LINES: [&str; 5] = [
      xnack k g? fail ids 1 #-?, xread streams k j 0 0, xrevrange k + - count ?",
 ];
 /// The commands on keys of any type.
-const COMMON: &str = "dump k, exists k, pexpire k, persist k, record k, del j, del k, set j, copy k j, \
-                      copy j k, rename k j, rename j k";
+const COMMON: &str = "dump k, exists k, persist k, record k";
+/// Those that can end a collection, and so leave its alarm behind.
+const REPLACING: &str = "pexpire k, del j, del k, set j, copy k j, copy j k, rename k j, rename j k";
 
 fn call(line: &str, mut random: u64) -> Option<Call> {
     let mut below = |bound: u64| {
@@ -114,15 +115,17 @@ fn execute(
     result
 }
 
-/// Checks the pages and the alarm of a key, and returns its expiry and elements.
-fn checked_elements(store: &Store, key: &'static str) -> Option<(u64, Vec<Element>)> {
-    let (key, records) = (Bytes::from(key), store.entries.iter());
-    let pages = BTreeMap::from_iter(records.map(|(key, entry)| (key.clone(), entry.value.clone())));
+/// Checks the pages and the alarm of a key, and returns its expiry and elements. `replaces`: a command may
+/// have removed or replaced its collection.
+fn checked_elements(store: &Store, key: &'static str, replaces: bool) -> Option<(u64, Vec<Element>)> {
+    let key = Bytes::from(key);
+    let pages =
+        BTreeMap::from_iter(store.entries.iter().map(|(key, entry)| (key.clone(), entry.value.clone())));
     let entry = store.entries.get(&key).filter(|it| is_head(it.user_flags))?.clone();
     let head = Head::decode(&entry.value).unwrap();
     // The alarm of a removed collection stays until it is due.
-    if head.alarm_ms != 0 {
-        assert_eq!(store.entries[&alarm_key(&key)[..]].expiry_ms, head.alarm_ms);
+    if !replaces || head.alarm_ms != 0 {
+        assert_eq!(store.entries.get(&alarm_key(&key)[..]).map_or(0, |it| it.expiry_ms), head.alarm_ms);
     }
     let own = BTreeMap::from_iter(pages.iter().filter_map(|(key, page)| {
         let (id, number) = tree_of(key).filter(|_| space_of(key) == Space::Pages)?;
@@ -150,13 +153,16 @@ proptest! {
     fn commands_of_one_transaction_reply_and_write_as_they_do_one_by_one(
         lines in prop::sample::select(&LINES[..]),
         page_bytes in prop::sample::select(&[64_u32, 200, 2048][..]),
-        (closes_early, cache_bytes) in (any::<bool>(), prop::sample::select(&[0, 8 << 10, 1 << 20][..])),
+        closes_early: bool,
+        replaces: bool,
+        cache_bytes in prop::sample::select(&[0, 8 << 10, 1 << 20][..]),
         transactions in prop::collection::vec(prop::collection::vec((draws(0..6), draws(1..20)), 1..5), 10),
     ) {
-        let (own, common) = (Vec::from_iter(lines.split(", ")), Vec::from_iter(COMMON.split(", ")));
+        let own = Vec::from_iter(lines.split(", "));
+        let common = Vec::from_iter(COMMON.split(", ").chain(REPLACING.split(", ").filter(|_| replaces)));
         let draw = |(line, random): (usize, u64)| {
             let line = match line {
-                0..12 => common[line],
+                0..12 => common[line % common.len()],
                 12..80 => own[0],
                 _ => own[line % own.len()],
             };
@@ -188,7 +194,8 @@ proptest! {
             together.commit(effects, &noted);
             assert_eq!(together.events, events);
             for key in ["k", "j"] {
-                assert_eq!(checked_elements(&together, key), checked_elements(&apart, key));
+                let [one, other] = [&together, &apart].map(|store| checked_elements(store, key, replaces));
+                assert_eq!(one, other);
             }
             assert!(cache.bytes() <= cache_bytes);
         }

@@ -12,7 +12,8 @@ const WRITES_PER_COMMIT: u64 = 200;
 
 pub(super) fn faster_together(of: &Examined) -> Vec<String> {
     let sum = |name| of.figure(name).map(|(_, count)| count).sum::<u64>();
-    let (all, wide) = (sum("caskade_transaction_commits"), sum("caskade_transaction_wide_commits"));
+    let all: u64 = sum("caskade_transaction_commits");
+    let wide: u64 = sum("caskade_transaction_wide_commits");
     let writes: u64 = of.up().map(|row| row.sets + row.deletes).sum();
     let is_habit = wide >= WIDE_COMMITS_MIN.max(writes / WRITES_PER_COMMIT)
         && wide > all / 2
@@ -29,7 +30,8 @@ fn fits_each_node(of: &Examined) -> bool {
     let holders = Vec::from_iter(of.up().filter(|row| row.weight > 0));
     let copies = u64::from(of.status.replication_factor).clamp(1, holders.len().max(1) as u64);
     let twice = |amount: fn(&NodeRow) -> u64| 2 * holders.iter().map(|row| amount(row)).sum::<u64>() / copies;
-    let (bytes, memory) = (twice(|row| row.live_bytes), twice(|row| row.records_live * RECORD_MEMORY_BYTES));
+    let bytes: u64 = twice(|row| row.live_bytes);
+    let memory: u64 = twice(|row| row.records_live * RECORD_MEMORY_BYTES);
     holders.iter().all(|row| {
         let kept = disk_for_clients(row.disk_low_bytes, row.disk_minimum_bytes, bytes);
         bytes <= (row.disk_free_bytes + row.live_bytes).saturating_sub(kept)
