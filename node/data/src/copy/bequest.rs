@@ -15,7 +15,7 @@ use caskade_cluster::state::ReplicaRole;
 use caskade_engine::inheritance::{Extent, FormerRecord, Missing, MissingStep, Offered, Start};
 use caskade_engine::{ReadError, Version};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::reconciler::Reconciler;
 use super::transfer::{CopyError, RETRY_PAUSE, Transfer, unexpected};
@@ -72,13 +72,14 @@ impl Reconciler {
         term: Term,
         node: NodeId,
         bequest: &mut Bequest,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<(), CopyError> {
         let state = self.shared.state();
         let can_inherit = !state.is_of_another_branch(node, partition);
         let since_ms =
             self.look_back.complete_since_ms(partition).filter(|_| can_inherit && !bequest.is_done);
         let Some(since_ms) = since_ms else { return Ok(()) };
-        match self.pass_history(self.transfers.begin(partition, term, node)?, since_ms, None).await {
+        match self.pass_history(self.transfers.begin(partition, term, node)?, since_ms, None, permit).await {
             Ok(()) => {}
             Err(error @ (CopyError::Paused | CopyError::Void)) => return Err(error),
             Err(error) if bequest.failures + 1 < FAILURES_MAX => {
@@ -105,7 +106,7 @@ impl Reconciler {
         self.shared.host.spawn(async move {
             let _permit = reconciler.later.turn.acquire().await;
             let mut bequest = Bequest::default();
-            while let Err(error) = reconciler.bequeath(partition, term, node, &mut bequest).await
+            while let Err(error) = reconciler.bequeath(partition, term, node, &mut bequest, None).await
                 && !matches!(error, CopyError::Paused | CopyError::Void)
             {
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -144,6 +145,7 @@ impl Reconciler {
         transfer: Transfer,
         own_ms: u64,
         of_primary: Option<(Version, Epoch)>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<(), CopyError> {
         let (from_ms, store_ms) = match self.step(transfer, InheritStep::Begin).await? {
             BulkAnswer::KeepsHistory { from_ms, store_ms } => (from_ms, store_ms),
@@ -165,6 +167,8 @@ impl Reconciler {
             (next, equal_since_ms) = self.pass_offer(transfer, extent, start).await?;
             since_ms = since_ms.max(equal_since_ms);
         }
+        // The heir saves the ends of many partitions with one sync.
+        drop(permit);
         // Read last: what a merge has removed meanwhile makes the time later.
         let Some(own_ms) = self.look_back.complete_since_ms(transfer.partition) else { return Ok(()) };
         let end = InheritStep::End { syncing_since, since_ms: since_ms.max(own_ms), store_ms };

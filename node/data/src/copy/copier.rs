@@ -211,8 +211,7 @@ impl Copier {
             permit = self.permits.take_in_order(&self.shared.host, partition, pace.is_free()).await;
         }
         // Before the flip: after it the copies that have the history may be released.
-        self.reconciler.bequeath(partition, term, node, bequest).await?;
-        drop(permit);
+        self.reconciler.bequeath(partition, term, node, bequest, permit).await?;
         Ok(digests)
     }
 

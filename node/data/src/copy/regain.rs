@@ -110,7 +110,8 @@ impl Reconciler {
         match self.look_back.complete_since_ms(partition) {
             Some(own_ms) if own_ms < since_ms => {
                 let transfer = Transfer::beside(&state, partition, term, heir)?;
-                self.pass_history(transfer, own_ms, up_to.map(|up_to| (up_to, replica.syncing_since))).await
+                self.pass_history(transfer, own_ms, up_to.map(|up_to| (up_to, replica.syncing_since)), None)
+                    .await
             }
             None if self.shared.engine.keeps_history() => Err(CopyError::Void),
             _ => Ok(()),

@@ -23,6 +23,8 @@ const SETTLED_WITHIN_MS: u64 = 20_000;
 /// Upper bound of the wait of one attempt for cluster time, and the pause between two checks.
 const TIME_WAIT_MAX: Duration = Duration::from_secs(2);
 const TIME_PAUSE: Duration = Duration::from_millis(50);
+/// Time for which a changed period waits for those of other partitions, before it is saved.
+const SAVE_PAUSE: Duration = Duration::from_millis(20);
 
 fn send(reply: Responder, answer: &BulkAnswer) {
     reply.send(wire::encode(answer).into());
@@ -84,6 +86,7 @@ impl LookBack {
     fn send_when_saved(self: &Arc<Self>, reply: Responder, answer: BulkAnswer) {
         let look_back = Arc::clone(self);
         self.shared.host.spawn(async move {
+            sleep(SAVE_PAUSE).await;
             let mut periods = look_back.periods.lock();
             if periods.is_urgent && !DataBug::ConfirmsUnsavedHistory.is_planted() {
                 look_back.save(&mut periods);
