@@ -318,6 +318,11 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         !self.locks.is_idle() || self.locks.outdated_ms.is_some()
     }
 
+    /// Returns whether it serves, and no transaction over several partitions has keys here.
+    pub(crate) fn serves_without_transactions(&self) -> bool {
+        self.phase() == Phase::Serving && self.locks.is_idle()
+    }
+
     /// Returns whether it has yet to read the journal in this term.
     pub(crate) fn lacks_journal(&self) -> bool {
         !self.locks.read

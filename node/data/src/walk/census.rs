@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::sums::UNSERVED_MS_MAX;
 use super::walker::{Reach, UNSERVED_PAUSE, Walker};
-use crate::cells::Role;
+use crate::cells::PrimaryState;
 use crate::message::census::{CensusAnswer, CensusRequest, Step};
 use crate::message::{Answer, Request};
 use crate::partition::Phase;
@@ -173,8 +173,7 @@ impl Walker {
             let text = "too many KEYS and DBSIZE run at this time; nothing was done; retry";
             return Err(Answer::Failed(Failure::Refused(text.to_owned())));
         }
-        let count = |partition, role: &mut Role| {
-            let Role::Primary(primary) = role else { return None };
+        let count = |partition, primary: &PrimaryState| {
             let keys = shared.engine.space_stats(partition, Space::Keys(stored)).live_keys;
             let mut recorded = census.recorded.lock();
             let recorded = recorded.as_mut().filter(|_| primary.phase() == Phase::Serving)?;
@@ -184,7 +183,7 @@ impl Walker {
         };
         let mut occupied = Vec::new();
         for &partition in partitions.iter().filter(|partition| all_partitions().contains(partition)) {
-            let keys = self.cells.with_role(partition, |role| count(partition, role));
+            let keys = self.cells.read_primary(partition, |primary| count(partition, primary)).flatten();
             if keys.ok_or_else(|| shared.not_primary())? > 0 || shared.damage.is_in(partition) {
                 occupied.push(partition);
             }
@@ -209,7 +208,7 @@ impl Walker {
         let Recorded { terms, tally, later, .. } = self.with_recorded(name, std::mem::take)?;
         // Only a primary's own publications are recorded, and a new term may begin empty.
         let is_same = |(partition, term)| {
-            self.cells.with_primary(partition, term, |primary| primary.phase() == Phase::Serving)
+            self.cells.read_primary(partition, |it| it.term() == term && it.phase() == Phase::Serving)
                 == Some(true)
         };
         let is_whole = terms.into_iter().all(is_same) && self.shared.lease.is_held();

@@ -31,7 +31,13 @@ impl Walker {
     /// The answer to the request: this node does not serve a partition, or cannot read its journal.
     pub(crate) fn awaited(&self, partitions: &[Partition]) -> Result<Awaited, Answer> {
         let mut awaited = Awaited::new();
+        let has_lease: bool = self.shared.lease.is_held();
         for &partition in partitions {
+            // Nearly all partitions are idle, and this check costs a fraction of the full one.
+            let is_idle = || self.cells.read_primary(partition, |it| it.serves_without_transactions());
+            if has_lease && all_partitions().contains(&partition) && is_idle() == Some(true) {
+                continue;
+            }
             let open = self.open_shares(partition)?;
             if !open.is_empty() && !planted(Mutation::WalkPastPrepared) {
                 awaited.push((partition, open));
