@@ -2,8 +2,10 @@
 
 import binascii
 import contextlib
+import getpass
 import re
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Sequence
@@ -170,6 +172,18 @@ def start_peer(stack: contextlib.ExitStack, program: str, *flags: object, under:
     return Servers([port], [process.pid], name=name_of(program))
 
 
+def start_memcached(stack: contextlib.ExitStack, *flags: object, under: Sequence[str] = ()) -> Servers:
+    port = free_port()
+
+    def listens() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    command = [*under, "memcached", "-u", getpass.getuser(), "-l", "127.0.0.1", "-p", port, *flags]
+    process = start_server(stack, new_folder(stack) / "log", listens, *command)
+    return Servers([port], [process.pid], name=name_of("memcached"))
+
+
 def start_redis(stack: contextlib.ExitStack, program: str, nodes: int, durable: bool) -> Servers:
     """Starts Redis or Valkey: one server, or a cluster with one replica for each of several primaries."""
     flags = ["--save", "", *(SYNC_EACH_WRITE if durable else ())]
@@ -210,6 +224,8 @@ class Callgrind:
             # The node is about 50 times slower than usual, and must keep its lease.
             flags += " --sync never --lease-ms 60000 --request-timeout-ms 60000"
             self.node = Cluster(stack, program, 1, flags, under=under.split()).servers()
+        elif program == "memcached":
+            self.node = start_memcached(stack, under=tool.split())
         else:
             under = tool + " --dump-before=lolwutCommand" * is_marked
             self.node = start_peer(stack, program, "--save", "", "--appendonly", "yes", under=under.split())

@@ -9,7 +9,7 @@ from dataclasses import replace
 from ..case import Run, case, span
 from ..load import RAND, VALUE, Figures, measure, medians, pipe, strings
 from ..processes import Failure, free_port, new_folder, output, spawn, wait_for
-from ..servers import ROUTABLE, Servers
+from ..servers import ROUTABLE, Servers, start_memcached
 
 KEYS = 400_000
 UNLOCK = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end"
@@ -123,10 +123,10 @@ def memcached(run: Run, *, rounds: int = 5, window: str = "8k") -> None:
     """One node against memcached with two threads: `get` by memcaslap, which first sets 50 windows of keys."""
     results = []
     for _ in range(rounds):
-        theirs, ours = free_port(), free_port()
-        pid = spawn(run.stack, *f"memcached -u nobody -l 127.0.0.1 -p {theirs} -t 2 -m 1024".split()).pid
+        theirs = start_memcached(run.stack, "-t", 2, "-m", 1024)
+        ours = free_port()
         node = replace(run.caskade(1, f"--memcached-listen 127.0.0.1:{ours}").servers(), ports=[ours])
-        results.append((memcaslap(run, Servers([theirs], [pid]), window), memcaslap(run, node, window)))
+        results.append((memcaslap(run, theirs, window), memcaslap(run, node, window)))
         run.stack.close()
     run.table("", "memcached", "Caskade", "CPU", "throughput")
     run.ratios("get, pipeline 1", results)
