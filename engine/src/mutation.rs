@@ -100,7 +100,6 @@ planted_bugs! {
         TreeIdOfKey,
         ExpiringPages,
         LostPageIsEmpty,
-        CallAtOwnTime,
         EntryIdOfClock,
         HideExpiredField,
         CommitAfterRefusal,

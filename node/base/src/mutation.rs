@@ -114,8 +114,6 @@ pub enum Mutation {
     PublishedPages,
     /// R4: a read of a collection ends without an error at a page that is absent.
     LostPageIsEmpty,
-    /// A primary evaluates a script's call at its own time, not at the one that the script has seen.
-    CallAtOwnTime,
     /// The ids of a stream's entries follow the clock alone.
     EntryIdOfClock,
     /// R13: a read hides expired fields and writes nothing.
@@ -184,8 +182,6 @@ pub enum Mutation {
     CommitAfterRefusal,
     /// R21: the first try of a blocking pop counts as delivered although its client has gone.
     PopForGoneClient,
-    /// A script that runs again takes the database and flags of its connection's latest script.
-    RerunInLaterDatabase,
     /// A script that runs again gets another answer to its SCAN, and so skips keys.
     ScanAgainAtRerun,
     /// R14: an entry node that misses a vote tries again without asking the decider.
@@ -356,7 +352,6 @@ pub fn plant(mutation: Mutation) {
         Mutation::TreeIdOfKey => Flaw::TreeIdOfKey.plant(),
         Mutation::ExpiringPages => Flaw::ExpiringPages.plant(),
         Mutation::LostPageIsEmpty => Flaw::LostPageIsEmpty.plant(),
-        Mutation::CallAtOwnTime => Flaw::CallAtOwnTime.plant(),
         Mutation::EntryIdOfClock => Flaw::EntryIdOfClock.plant(),
         Mutation::HideExpiredField => Flaw::HideExpiredField.plant(),
         Mutation::StepsInPlace => Flaw::StepsInPlace.plant(),

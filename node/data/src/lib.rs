@@ -49,9 +49,9 @@ pub use plane::numbering::Numberings;
 #[cfg(any(test, feature = "internals"))]
 pub use plane::samples::{Pair, Passage, serving_alone};
 pub use route::{
-    Abort, Alone, Blocking, Body, Delivery, Done, Driver, Execution, InFlight, Intake, Output, Part,
-    Presence, Reading, Sequencer, SharedWorkspace, Slice, Stopper, Together, TransactionCounts, Turn, Waiter,
-    Work, Workspace, behind_failure, commit_serially, stops_pipeline,
+    Abort, Alone, Blocking, Body, Committed, Delivery, Done, Driver, Execution, InFlight, Intake, Output,
+    Part, Presence, Reading, Sequencer, SharedWorkspace, Slice, Stopper, Together, TransactionCounts, Turn,
+    Waiter, Work, Workspace, behind_failure, commit_serially, stops_pipeline,
 };
 pub use shared::{Backlogs, Confirmed, Limit, Redundancy, Waited};
 pub use shared::{DamageFound, DataLimits, DiskStats, Notice, Parts, Proposals};

@@ -218,6 +218,10 @@ pub enum Action {
     /// Deletes as [`Action::Delete`] does, up to this cluster time. Afterwards it changes nothing, and
     /// answers [`Outcome::Unmet`](super::Outcome::Unmet). It has no event. Protocol 7.
     DeleteUntil(u64),
+    /// Orders writes, unless a key has changed since their evaluation or is locked. Answers
+    /// [`Outcome::Changed`](super::Outcome::Changed). It never leaves its node, and so must stay the last.
+    #[serde(skip)]
+    Evaluated(Box<super::Evaluated>),
 }
 
 /// Condition for setting an expiry.
@@ -257,6 +261,7 @@ impl Action {
             Self::Fetch(fetch) => fetch.writes(),
             Self::Call(call) => call.writes,
             Self::Pages(request) => request.writes(),
+            Self::Evaluated(evaluated) => !evaluated.share.writes.is_empty(),
             _ => true,
         }
     }
@@ -285,7 +290,12 @@ impl Action {
     pub fn is_of_one_key(&self) -> bool {
         !matches!(
             self,
-            Self::Transaction(_) | Self::TwoPhase(..) | Self::Call(_) | Self::Pages(_) | Self::Once(_)
+            Self::Transaction(_)
+                | Self::TwoPhase(..)
+                | Self::Call(_)
+                | Self::Pages(_)
+                | Self::Once(_)
+                | Self::Evaluated(_)
         )
     }
 
@@ -357,6 +367,7 @@ impl Action {
             Self::TwoPhase(_, message) => message.bytes(),
             Self::Call(call) => call.bytes(),
             Self::Pages(request) => request.bytes(),
+            Self::Evaluated(evaluated) => evaluated.share.bytes(),
             Self::Once(once) => once.transaction().map_or(0, Transaction::bytes),
             _ => 0,
         }

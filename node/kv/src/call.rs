@@ -18,8 +18,8 @@ pub struct Call {
     pub key_places: Vec<u32>,
     /// Whether it may change them.
     pub writes: bool,
-    /// Cluster time that the command sees, in milliseconds since 1970; `None`: that of its evaluation. A
-    /// script sets it, so that the primary computes the same result as the script has seen.
+    /// Cluster time that the command sees, in milliseconds since 1970; `None`: that of its evaluation. Only
+    /// the scripts of a node of 0.5.0 set it.
     pub now_ms: Option<u64>,
     /// Origin of the command's random numbers.
     pub seed: u64,
@@ -50,7 +50,7 @@ impl Call {
 
     /// Returns the cluster time that it sees in an evaluation at this time.
     pub(super) fn time_ms(&self, now_ms: u64) -> u64 {
-        self.now_ms.filter(|_| !crate::Flaw::CallAtOwnTime.is_planted()).unwrap_or(now_ms)
+        self.now_ms.unwrap_or(now_ms)
     }
 
     /// Returns the bytes of its arguments.

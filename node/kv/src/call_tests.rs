@@ -69,10 +69,8 @@ fn call_that_stops_has_no_effect_and_no_event() {
 }
 
 #[test]
-fn call_keeps_the_time_of_its_first_evaluation() {
-    let mut step = Step::from(call(&["a"]));
-    step.fix_time(900);
-    step.fix_time(950);
+fn call_sees_the_time_that_it_names() {
+    let step = Step::from(Call { now_ms: Some(900), ..call(&["a"]) });
     assert_eq!(run(vec![step]).effects, [written("a", "900")]);
 }
 

@@ -16,9 +16,9 @@ use crate::staging::Originals;
 use crate::view::{Changes, CountedPages, Named, View};
 use crate::window::Window;
 use crate::{
-    Action, ActionError, At, Bitwise, Call, Effect, Entry, Event, Failure, Functions, KeyEvent, KeyMap,
-    NewEntry, Operation, Outcome, Reply, Step, Stop, TOO_LARGE_TO_COPY, Transaction, bits, evaluate, events,
-    is_head, paged,
+    Action, ActionError, At, Bitwise, Call, DraftBug, Effect, Entry, Event, Failure, Functions, KeyEvent,
+    KeyMap, NewEntry, Operation, Outcome, Reply, Step, Stop, TOO_LARGE_TO_COPY, Transaction, bits, evaluate,
+    events, is_head, paged,
 };
 
 /// Upper bound of the bytes of new values and of answers while a transaction is evaluated. A command of a few
@@ -369,7 +369,6 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
             let Some(key) = call.args.get(argument) else { continue };
             let index = self.find(key)?;
             let Key { entry, open, .. } = &self.draft.keys[index];
-            // Without its version, which differs between a script's copy and the primary.
             let entry = entry.clone().map(NewEntry::from);
             let open = open.clone().map(Into::into).unwrap_or_default();
             changes.keys.push(Named { argument, index, entry, open, is_written: false });
@@ -428,7 +427,9 @@ impl<E: From<Failure>, R: FnMut(&Bytes) -> Result<Option<Entry>, E>> Run<'_, R> 
 
     fn give(&mut self, from: &Bytes, to: &Bytes, remove: bool, replace: bool) -> Result<Outcome, E> {
         let index = self.find(from)?;
-        self.draft.close(index);
+        if !DraftBug::GivesOpenCollection.is_planted() {
+            self.draft.close(index);
+        }
         let Some(entry) = self.draft.keys[index].entry.clone() else { return Ok(Outcome::Absent) };
         if from == to {
             return Ok(Outcome::Changed(replace));

@@ -16,7 +16,7 @@ use crate::collection::{Open, PAGE_BYTES, PageCache, Source};
 use crate::footprint::{DraftMeter, Footprint};
 use crate::staging::Originals;
 use crate::view::{Changes, Named};
-use crate::{At, Call, Effect, Entry, Event, Functions, KeyEvent, KeyMap, Stop};
+use crate::{At, Call, DraftBug, Effect, Entry, Event, Functions, KeyEvent, KeyMap, Stop};
 
 /// Memory of the open collections above which they are closed.
 const OPEN_BYTES_MAX: u64 = 1 << 20;
@@ -206,7 +206,7 @@ impl Draft {
         let created = ((values + elements) as u64).saturating_sub(self.prepaid_bytes);
         (2 * created).saturating_sub(answered as u64)
             + RECORD_BYTES * self.keys.len() as u64
-            + self.open_bytes
+            + if DraftBug::OpenCollectionsAreFree.is_planted() { 0 } else { self.open_bytes }
     }
 
     /// Returns the cost of the steps since then.
@@ -245,6 +245,9 @@ impl Draft {
     /// Drops all effects after the savepoint, which stays set.
     pub fn roll_back(&mut self) {
         let Some(savepoint) = &mut self.savepoint else { return };
+        if DraftBug::VoidRunStaysInCollection.is_planted() {
+            savepoint.former.retain(|(_, state)| state.open.is_none());
+        }
         let reopened = savepoint.former.iter().filter(|(_, state)| state.open.is_some());
         self.opened.extend(reopened.map(|(key, _)| key.clone()));
         self.open_bytes = self.open_bytes.max(savepoint.open_bytes);

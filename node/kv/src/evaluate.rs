@@ -88,6 +88,7 @@ pub fn evaluate(action: &Action, current: Option<&Entry>, at: &At) -> Evaluated 
         | Action::TwoPhase(..)
         | Action::Call(_)
         | Action::Pages(_)
+        | Action::Evaluated(_)
         | Action::Once(_) => return Err(ActionError::Impossible),
     })
 }

@@ -98,13 +98,6 @@ impl Step {
         matches!(self, Self::One(Operation { action: Action::Call(_), .. }))
     }
 
-    /// Makes a call see this cluster time in every evaluation, unless it has a time already.
-    pub fn fix_time(&mut self, now_ms: u64) {
-        if let Self::One(Operation { action: Action::Call(call), .. }) = self {
-            call.now_ms.get_or_insert(now_ms);
-        }
-    }
-
     /// Returns whether it can write.
     pub fn writes(&self) -> bool {
         match self {

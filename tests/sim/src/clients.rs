@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_base::exchange::{self, Ticket};
+use caskade_data::Workspace;
 use caskade_engine::slots::{Partition, partition_of};
 use caskade_engine::spaces::client_key;
 use caskade_kv::{
@@ -36,8 +37,6 @@ const EXPIRING: u64 = 5;
 const PAIRS: u64 = 2;
 /// Maximum number of requests that a client sends without waiting for a reply.
 const PIPELINE_MAX: usize = 6;
-/// Runs of a script before its client gives up.
-const SCRIPT_TRIES: usize = 5;
 const PAIR: &str = "pair";
 /// Marks a pair whose keys have different hash tags.
 const FAR: &str = "far-pair";
@@ -484,33 +483,20 @@ async fn submit_in_order(node: Arc<Node>, requests: Vec<Request>) {
     }
 }
 
-/// Adds to a sum as the node runs a script: it reads the key, where possible with a pending write, and its
-/// own write is void if the key has changed since.
+/// Adds to a sum as the node runs a script at once. If it cannot, a plain write takes the place of the driver.
 async fn add_by_script(node: &Node, key: &Bytes, n: i64) -> Result<Outcome, Failure> {
-    for _ in 0..SCRIPT_TRIES {
-        let entry = match node.plane.newest(std::slice::from_ref(key)) {
-            Some(newest) => newest.entries.into_iter().next().and_then(|(_, entry)| entry),
-            None => {
-                let read = Operation { key: key.clone(), action: Action::Read };
-                match node.plane.submit(read).wait().await? {
-                    Outcome::Entry(entry) => entry,
-                    other => return Ok(other),
-                }
-            }
-        };
-        let version = entry.as_ref().map_or(0, |entry| entry.version);
-        let steps = vec![Step::One(Operation { key: key.clone(), action: Action::Add(n) })];
-        let transaction = Transaction { watched: vec![(key.clone(), version)], steps };
-        let action = Action::Transaction(transaction);
-        match node.plane.submit(Operation { key: key.clone(), action }).wait().await? {
-            Outcome::Transaction(None) => {}
-            Outcome::Transaction(Some(mut outcomes)) if outcomes.len() == 1 => {
-                return outcomes.remove(0).map_err(Failure::Action);
-            }
-            other => return Ok(other),
-        }
+    let operation = Operation { key: key.clone(), action: Action::Add(n) };
+    let run = |workspace: &mut Workspace| {
+        workspace.begin_at_once(std::slice::from_ref(key)).then_some(())?;
+        let answer = workspace.execute(Step::One(operation.clone()));
+        Some((answer, workspace.end_at_once(true).ok()?.pending))
+    };
+    let ran = run(&mut Workspace::new(&node.plane.driver()).lock());
+    match ran {
+        Some((answer, Some(ticket))) => ticket.wait().await.and(answer),
+        Some((answer, None)) => answer,
+        None => node.plane.submit(operation).wait().await,
     }
-    Err(Failure::Refused("the key has changed each time".to_owned()))
 }
 
 fn condition(when: When) -> Condition {

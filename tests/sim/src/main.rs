@@ -165,7 +165,7 @@ fn faults_that_show(planted: Option<&str>) -> Profile {
         Some("KeepHungDisk" | "TrustSilence") => Profile::Half,
         Some(
             "HeadApart" | "TreeIdOfKey" | "OnlyDeleteFrees" | "SweepStage" | "ExpiringPages" | "MergePages"
-            | "PublishedPages" | "LostPageIsEmpty" | "CallAtOwnTime" | "EntryIdOfClock" | "HideExpiredField"
+            | "PublishedPages" | "LostPageIsEmpty" | "EntryIdOfClock" | "HideExpiredField"
             | "PointerToVersion" | "HeadBeforePages" | "IgnoreReceipt",
         ) => Profile::Collections,
         Some("StepsInPlace" | "SweepShadows" | "NoReserve") => Profile::Steps,
@@ -229,19 +229,9 @@ fn faults_for_transactions(planted: Option<&str>) -> Profile {
             | "UndeclaredPublisher",
         ) => Profile::Bursts,
         Some(
-            "PopWithoutReceipt"
-            | "ConfirmEarly"
-            | "ReadOnce"
-            | "AbsentUnlocked"
-            | "CommitGuess"
-            | "LateLockWaits"
-            | "ColdReadUnchecked"
-            | "KeepUndelivered"
-            | "ReportLineOnce"
-            | "CommitAfterRefusal"
-            | "PopForGoneClient"
-            | "RerunInLaterDatabase"
-            | "ScanAgainAtRerun",
+            "PopWithoutReceipt" | "ConfirmEarly" | "ReadOnce" | "AbsentUnlocked" | "CommitGuess"
+            | "LateLockWaits" | "ColdReadUnchecked" | "KeepUndelivered" | "ReportLineOnce"
+            | "CommitAfterRefusal" | "PopForGoneClient" | "ScanAgainAtRerun",
         ) => Profile::Scripts,
         Some(
             "AbortAlone"

@@ -13,11 +13,11 @@ use caskade_engine::cold::Loaded;
 use caskade_engine::replicated::{Outline, PREFETCH_GROUP, Store, position_of, prefetch_to_write};
 use caskade_engine::scan::KeyInfo;
 use caskade_engine::slots::{PARTITIONS, partition_of};
-use caskade_engine::spaces::{Space, alarm_key, is_alarm, is_internal, is_receipt, space_of};
+use caskade_engine::spaces::{Space, alarm_key, is_alarm, is_receipt, space_of};
 use caskade_engine::{ReadError, Record};
 use caskade_kv::collection::PageCache;
 use caskade_kv::{
-    Action, ActionError, Failure, Functions, Newest, Operation, Outcome, Stamped, Step, TransactionId,
+    Action, ActionError, Entry, Failure, Functions, Operation, Outcome, Stamped, Step, TransactionId,
     TwoPhase, is_head,
 };
 use smallvec::SmallVec;
@@ -439,14 +439,15 @@ impl Cells {
         now.leased && now.is_paused
     }
 
-    /// Returns the newest states of keys, published or pending, if all are of one partition that this node
-    /// serves, and an execution would find them as they are.
-    pub(crate) fn newest(self: &Arc<Self>, keys: &[Bytes]) -> Option<Newest> {
-        if keys.iter().any(|key| is_internal(key)) {
-            return None;
-        }
-        // A script that only reads starts no operation.
-        self.newest_records(keys).inspect(|_| self.shared.note_uses(keys.iter()))
+    /// See [`Primary::read_unlocked`]. The keys are of this partition.
+    pub(crate) fn read_unlocked(
+        self: &Arc<Self>,
+        partition: Partition,
+        keys: &[Bytes],
+    ) -> Option<Vec<Option<Entry>>> {
+        let (here, now) = self.surroundings(partition);
+        let here = Here { readable: Readable::Cache, memory: Metering::of_reads(&self.shared.pool), ..here };
+        self.read_primary(partition, |primary| primary.read_unlocked(&here, &now, keys))?
     }
 
     /// Answers questions about keys, up to the one at which the values have `bytes_max`.
@@ -531,13 +532,6 @@ impl Cells {
         here.kept_lease().then_some(reply)
     }
 
-    /// Returns the newest state of a page as [`Cells::newest`] does.
-    pub(crate) fn page_at_hand(self: &Arc<Self>, page: &Bytes) -> Option<Option<Bytes>> {
-        let page = Some(page).filter(|page| space_of(page) == Space::Pages)?;
-        let (_, entry) = self.newest_records(std::slice::from_ref(page))?.entries.pop()?;
-        Some(entry.map(|entry| entry.value))
-    }
-
     /// Returns the newest record of a key that this node has ordered, unless it is published.
     pub(crate) fn newest_pending(self: &Arc<Self>, key: &[u8]) -> Option<Record> {
         self.read_primary(partition_of(key), |primary| primary.newest_pending(key).cloned())?
@@ -569,19 +563,6 @@ impl Cells {
         self.with_journal(partition, |primary| {
             let (here, now) = self.surroundings(partition);
             primary.expire((&here, &now), partition, keys, reply)
-        })
-    }
-
-    fn newest_records(self: &Arc<Self>, keys: &[Bytes]) -> Option<Newest> {
-        let partition = partition_of(keys.first()?);
-        if keys.iter().any(|key| partition_of(key) != partition) {
-            return None;
-        }
-        self.with_role(partition, |role| {
-            let Role::Primary(primary) = role else { return None };
-            let (here, now) = self.surroundings(partition);
-            let memory = Metering::of_reads(&self.shared.pool);
-            primary.newest_of(&Here { readable: Readable::Cache, memory, ..here }, &now, keys)
         })
     }
 

@@ -36,7 +36,7 @@ impl<'a> Metering<'a> {
     #[inline]
     pub(crate) fn of(pool: &'a Arc<Pool>, action: &Action, is_local: bool) -> Self {
         let share = match action {
-            Action::TwoPhase(..) | Action::Pages(_) if is_local => None,
+            Action::TwoPhase(..) | Action::Pages(_) | Action::Evaluated(_) if is_local => None,
             // Their entry node is at work already, and may be what this node's own work waits for.
             action if !entry_node_can_wait(action) => Some(Share::Peers),
             _ => Some(Share::Work),

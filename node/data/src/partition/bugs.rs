@@ -115,5 +115,21 @@ caskade_engine::planted_bugs! {
         ConfirmOvertakesPop,
         /// R8: a node that returns takes out the followers that it could not reach during its own absence.
         BlamesFollowersForOwnAbsence,
+        /// R39: a script without locks overwrites a key that was created during its run.
+        AbsentKeyIsNotCompared,
+        /// R39: only the keys that such a script has declared must be unchanged.
+        UndeclaredKeyIsNotCompared,
+        /// R39: it stores an earlier TIME than the write that it replaces.
+        WrittenKeyIsNotCompared,
+        /// R39: it writes a key that another transaction has locked.
+        LockedKeyIsNoConflict,
+        /// R6: if it only reads, it is answered before the pending writes that it has seen.
+        UnlockedReadShowsPending,
+        /// R24: its writes pass the limit of their database.
+        UnlockedWriteIgnoresLimit,
+        /// R23: a pipeline's message is lost beside scripts that need no locks.
+        UnlockedGroupTakesMessages,
+        /// R23: a script follows a piece that its primary has taken back within the same term.
+        PieceAfterRefusedPiece,
     }
 }

@@ -249,6 +249,10 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
             self.admit_share((node, now), *id, message)?;
             return self.decide_two_phase(node, now, *partition, (*id, message));
         }
+        if let Action::Evaluated(evaluated) = action {
+            let decided = self.decide_evaluated(node, now, evaluated)?;
+            return self.admit_write((node, now), action, &decided.records).map(|()| decided);
+        }
         if let Action::Pages(request) = action {
             let decided = self.decide_pages(node, now, key, request)?;
             return self.admit_write((node, now), action, &decided.records).map(|()| decided);

@@ -28,6 +28,7 @@ mod capacity;
 mod cut;
 mod doubt;
 mod empty;
+mod evaluated;
 mod event;
 mod execute;
 mod expire;

@@ -14,13 +14,13 @@ use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{is_alarm, is_internal};
 use caskade_kv::collection::Head;
 use caskade_kv::{
-    Action, Concluded, Draft, Entry, Event, Failure, KEYS_MAX, NewEntry, Newest, Operation, STEPS_MAX, Step,
-    Transaction, beyond_limit, is_head,
+    Action, Concluded, Draft, Event, Failure, KEYS_MAX, NewEntry, Operation, STEPS_MAX, Step, Transaction,
+    beyond_limit, is_head,
 };
 
-use super::execute::{Decided, Stopped, Waiter, entry, needs_no_state, record, reserved};
+use super::execute::{Decided, Stopped, Waiter, needs_no_state, record, reserved};
 use super::pending::{Records, records_bytes};
-use super::primary::{Phase, Primary};
+use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings};
 
 /// Upper bound of the bytes of values that one transaction reads: they are in memory at the same time.
@@ -133,39 +133,6 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
         check_write(&records, now.value_bytes_max)?;
         events.retain(|(key, event)| now.notified.select(*event) && !is_internal(key));
         Ok(Decided { result: Ok(outcome), records, saw_pending, events, time_ms: None })
-    }
-
-    /// Returns the newest states of keys of this partition, for a transaction that watches their versions.
-    /// Orders nothing: returns `None` where an operation has to read the keys, because one has expired, is
-    /// locked or damaged, or because this node does not serve the partition.
-    pub(crate) fn newest_of<N: Surroundings>(
-        &self,
-        node: &N,
-        now: &Conditions,
-        keys: &[Bytes],
-    ) -> Option<Newest> {
-        if self.phase() != Phase::Serving
-            || !now.leased
-            || !self.locks.read
-            || self.locks.blocks(None, keys.iter(), true)
-        {
-            return None;
-        }
-        let (mut newest, mut room) = (Newest::default(), READ_BYTES_MAX);
-        for key in keys {
-            self.usage.iter().for_each(|usage| usage.note_use(key));
-            let (found, is_pending) = self.newest(node, key).ok()?;
-            newest.is_pending |= is_pending && self.is_in_doubt(key);
-            let entry = found.and_then(entry);
-            if let Some(Entry { value, expiry_ms, .. }) = &entry {
-                room = room.checked_sub(value.len())?;
-                if now.has_expired(*expiry_ms) {
-                    return None;
-                }
-            }
-            newest.entries.push((key.clone(), entry));
-        }
-        node.kept_lease().then_some(newest)
     }
 }
 

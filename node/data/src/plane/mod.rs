@@ -26,7 +26,7 @@ use caskade_engine::options::Budget;
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::all_partitions;
 use caskade_engine::stats::{DataFileStats, Durations, EngineStats};
-use caskade_kv::{Correction, Failure, Functions, Newest, Operation, ScanPage};
+use caskade_kv::{Correction, Failure, Functions, Operation, ScanPage};
 use futures::future::BoxFuture;
 
 use self::numbering::Numberings;
@@ -400,12 +400,6 @@ impl Plane {
     #[inline]
     pub fn prefetch(&self, keys: &[&[u8]], with_records: bool) {
         self.cells.prefetch(keys, with_records);
-    }
-
-    /// Returns the newest states of keys, published or pending; `None`: read them by [`Plane::submit`].
-    #[inline]
-    pub fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
-        self.router.newest(keys)
     }
 
     /// Returns the number of keys that this node, as their primary, found expired and removed or replaced

@@ -23,7 +23,7 @@ pub use commit::counts::TransactionCounts;
 pub use commit::parallel::commit_serially;
 pub(crate) use driver::request_path;
 pub use driver::{
-    Abort, Body, Done, Driver, Execution, Output, Part, SharedWorkspace, Stopper, Work, Workspace,
+    Abort, Body, Committed, Done, Driver, Execution, Output, Part, SharedWorkspace, Stopper, Work, Workspace,
 };
 pub(crate) use forward::router::Router;
 #[cfg(test)]

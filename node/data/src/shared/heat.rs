@@ -71,7 +71,7 @@ impl Heat {
     }
 
     /// Counts an operation on each key that it uses; of a transaction, each step. The entry node counts the
-    /// transactions over several partitions.
+    /// transactions that it evaluates.
     pub(crate) fn note_operation(&self, partition: Partition, operation: &Operation, host: &Host) {
         let note = |key: &Bytes| {
             if self.selects() && !is_internal(key) {
@@ -82,7 +82,7 @@ impl Heat {
             transaction.steps.iter().for_each(|step| step.few_keys().into_iter().for_each(note));
         };
         match &operation.action {
-            Action::TwoPhase(..) | Action::Pages(_) => {}
+            Action::TwoPhase(..) | Action::Pages(_) | Action::Evaluated(_) => {}
             Action::Once(once) => once.transaction().into_iter().for_each(note_steps),
             Action::Transaction(transaction) if !transaction.steps.is_empty() => note_steps(transaction),
             _ => note(&operation.key),

@@ -11,7 +11,6 @@ mod encoder;
 #[cfg(any(test, feature = "internals"))]
 pub mod fuzz;
 
-mod habits;
 mod interrupts;
 mod lcs;
 mod libraries;

@@ -1,7 +1,7 @@
 //! The scripts that this node knows, and the interpreters that run them.
 //!
-//! A script first runs on its client's thread. If it takes [`SHORT_RUN`] there, or [`LOCKED_RUN`] while its
-//! keys are locked, the node runs it again on a thread of its own, because a script has no effect before it
+//! A script first runs on its client's thread. If it takes [`SHORT_RUN`] there, or [`LOCKED_RUN`] in the
+//! driver, the node runs it again on a thread of its own, because a script has no effect before it
 //! has ended. After [`LONG_RUN`] a script waits until no other long script runs. So hostile scripts use one
 //! processor at most, or two beside a script on large data, which may run for longer than others wait.
 
@@ -19,15 +19,14 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use super::REDIS_VERSION;
-use super::habits::{Habit, Habits};
-use crate::script::{Commands, Interpreter, Program, Registered, Reply, Script, Void, Watch};
+use crate::script::{Commands, Habit, Habits, Interpreter, Program, Registered, Reply, Script, Void, Watch};
 
 /// Longest time of one run.
 pub(super) const RUN_MAX: Duration = Duration::from_secs(5);
 /// Longest time of a run on a client's thread.
 pub(super) const SHORT_RUN: Duration = Duration::from_micros(250);
-/// The same for a run under locks: a change of threads would keep all scripts on its keys waiting.
-pub(super) const LOCKED_RUN: Duration = Duration::from_millis(2);
+/// The same for a run in the driver: a change of threads would keep all scripts on its keys waiting.
+const LOCKED_RUN: Duration = Duration::from_millis(2);
 /// Longest time of a run while its locks are also those of other commands.
 const SHARED_RUN: Duration = Duration::from_millis(100);
 /// Time after which a run counts as long.
@@ -111,6 +110,11 @@ impl Call {
     pub(super) fn names(&self) -> &[Bytes] {
         self.names.as_ref().unwrap_or(&self.keys)
     }
+
+    /// Returns the habits of its script, or of the library of its function.
+    pub(super) fn habits(&self) -> &Habits {
+        &self.program.code().habits
+    }
 }
 
 /// A run that has not ended, unless the watch is gone.
@@ -165,7 +169,6 @@ pub(super) struct Scripts {
     host: Host,
     kept: Arc<Kept>,
     known: Mutex<Known>,
-    habits: Habits,
     running: Arc<Mutex<Vec<Running>>>,
     /// Permits to run: as many as the machine has processors.
     places: Arc<Semaphore>,
@@ -184,7 +187,6 @@ impl Scripts {
             host: host.clone(),
             kept: Arc::clone(kept),
             known: Mutex::new(Known::new(kept)),
-            habits: Habits::default(),
             running: Arc::default(),
             places: Arc::new(Semaphore::new(processors)),
             long: Arc::new(LongRuns {
@@ -315,16 +317,6 @@ impl Scripts {
         (instant() - oldest.since >= time).then(|| Arc::clone(&oldest.call))
     }
 
-    /// Returns whether a run without locks would probably be wasted on undeclared keys.
-    pub(super) fn skips_first_run(&self, call: &Call) -> bool {
-        self.habits.skips(&call.program.code().sha, Habit::Straying)
-    }
-
-    /// Notes whether a run without locks has used undeclared keys.
-    pub(super) fn note_first_run(&self, call: &Call, has_strayed: bool) {
-        self.habits.note(&call.program.code().sha, Habit::Straying, has_strayed);
-    }
-
     /// Waits until no other thread runs a short script on the slot of this key.
     pub(super) fn turn(&self, key: &[u8]) -> MutexGuard<'_, ()> {
         self.turns[usize::from(slot_of(key)) % TURNS].lock()
@@ -349,23 +341,23 @@ impl Scripts {
         .await?
     }
 
-    /// Runs a program on this thread. Returns `None` if it takes longer than `time`; the caller then discards
-    /// its commands.
+    /// Runs a program on this thread. Returns `None` if it takes long enough for the habit `slow`; the caller
+    /// then discards its commands.
     pub(super) fn run_here(
         &self,
         call: &Call,
         commands: Box<dyn Commands>,
-        time: Duration,
+        slow: Habit,
     ) -> Option<Result<Reply, Void>> {
-        let sha = &call.program.code().sha;
-        if self.habits.skips(sha, Habit::Slow(time)) {
+        if call.habits().skips(slow) {
             return None;
         }
+        let time: Duration = if slow == Habit::SlowAtOnce { SHORT_RUN } else { LOCKED_RUN };
         let watch = Arc::new(Watch::new(instant() + time).counting(self.step()));
         let texts = (call.names(), &call.arguments[..]);
         let result = with_interpreter(|lua| lua.run(&call.program, texts, commands, &watch)).flatten();
         // A run can also take long between two checks, without being ended.
-        self.habits.note(sha, Habit::Slow(time), watch.is_over());
+        call.habits().note(slow, watch.is_over());
         watch.ended().is_none().then_some(result)
     }
 

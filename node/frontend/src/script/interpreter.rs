@@ -9,7 +9,7 @@ use mlua::{Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, StdLib, Table,
 
 use super::result::from_lua;
 use super::run::{LIBRARY, MEMORY_MAX, NOT_ENOUGH, Run, SCRIPT, Watch, ended, note_error, raise_reply};
-use super::{Commands, Reply, Void, native, stack};
+use super::{Commands, Habits, Reply, Void, native, stack};
 
 /// Memory with which an interpreter is kept for further scripts, in bytes.
 const MEMORY_KEPT_MAX: usize = 8 << 20;
@@ -25,11 +25,12 @@ const COMPILED_MAX: usize = 500;
 pub(crate) struct Script {
     pub(crate) sha: Arc<str>,
     pub(crate) source: Bytes,
+    pub(crate) habits: Arc<Habits>,
 }
 
 impl Script {
     pub(crate) fn new(source: Bytes) -> Self {
-        Self { sha: native::sha1hex(&source).into(), source }
+        Self { sha: native::sha1hex(&source).into(), source, habits: Arc::default() }
     }
 }
 

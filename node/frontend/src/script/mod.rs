@@ -8,6 +8,7 @@ mod arguments;
 #[cfg(any(test, feature = "internals"))]
 #[allow(clippy::expect_used, reason = "a promise that does not hold is to panic")]
 pub mod fuzz;
+mod habits;
 mod interpreter;
 mod json;
 mod json_reader;
@@ -29,6 +30,7 @@ mod views;
 
 use bytes::Bytes;
 
+pub(crate) use self::habits::{Habit, Habits};
 pub(crate) use self::interpreter::{Interpreter, Program, Registered, Script};
 pub(crate) use self::run::Watch;
 pub(crate) use self::values::Argument;

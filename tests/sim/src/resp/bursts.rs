@@ -22,6 +22,8 @@ const BURST_SYNCS: u64 = 40;
 const MOMENT: Duration = Duration::from_millis(80);
 /// Its undeclared key takes it to the driver.
 const COUNT: &str = "redis.call('EXISTS', KEYS[1] .. 'x') return redis.call('INCR', KEYS[1])";
+/// Takes a script under locks, if its undeclared key is present.
+const LOCKING: &str = "redis.call('TIME') ";
 const READ: &str = "redis.call('EXISTS', KEYS[1] .. 'x') return redis.call('GET', KEYS[1])";
 const ANNOUNCE: &str = "return redis.call('PUBLISH', 'news', redis.call('INCR', KEYS[1]))";
 
@@ -31,10 +33,11 @@ const ANNOUNCE: &str = "return redis.call('PUBLISH', 'news', redis.call('INCR', 
 /// A client has seen a violation.
 pub(crate) async fn play(world: &Arc<Mutex<World>>, seed: u64, rng: &mut StdRng) -> Result<u64, String> {
     let stage = Stage::new(world, rng).await?;
+    let way = if seed % 8 < 4 { LOCKING } else { "" };
     match seed % 4 {
         0 => burst(&stage).await?,
-        1 => hung_disk(&stage).await?,
-        2 => failover(&stage, rng).await?,
+        1 => hung_disk(&stage, way).await?,
+        2 => failover(&stage, way, rng).await?,
         _ if seed % 8 == 7 => paused_publisher(&stage, rng).await?,
         _ => killed_publisher(&stage, rng).await?,
     }
@@ -45,6 +48,13 @@ async fn subscriber(stage: &Stage, channel: &str) -> Result<Wire, String> {
     let mut wire = stage.site.connect_steadily(stage.nodes[0])?;
     wire.ask(&format!("SUBSCRIBE {channel}")).await;
     Ok(wire)
+}
+
+/// Returns a hash tag of this primary, whose undeclared key is present.
+async fn tag_at(stage: &Stage, node: usize) -> Result<String, String> {
+    let tag = stage.key_at(node);
+    stage.site.connect_steadily(node)?.ask(&format!("SET {{{tag}}}x 1")).await;
+    Ok(tag)
 }
 
 fn script(source: &str, tag: &str) -> Words {
@@ -82,21 +92,23 @@ async fn burst(stage: &Stage) -> Result<(), String> {
 }
 
 /// While a disk hangs, a few commits are ordered, and nobody sees them or anything behind them.
-async fn hung_disk(stage: &Stage) -> Result<(), String> {
+async fn hung_disk(stage: &Stage, way: &str) -> Result<(), String> {
     // The count of the commits includes those of all clients.
     neighbours::stop(&stage.site.world).await;
     let node = stage.nodes[2];
-    let [queue, read, first] = [(); 3].map(|()| stage.key_at(node));
+    let [queue, read, first] =
+        [tag_at(stage, node).await?, tag_at(stage, node).await?, tag_at(stage, node).await?];
+    let script = |source: &str, tag: &str| script(&format!("{way}{source}"), tag);
     let connect = || stage.site.connect_steadily(node);
     let mut wires =
         [connect()?, connect()?, connect()?, connect()?, connect()?, subscriber(stage, "news").await?];
     stage.apply(&Fault::HungDisk(node, true));
-    let before = stage.counts().votes;
+    let before = stage.counts().commits;
     for _ in 0..8 {
         wires[0].send(&[script(COUNT, &queue)]);
         sleep(MOMENT / 8).await;
     }
-    let commits = stage.counts().votes - before;
+    let commits = stage.counts().commits - before;
     wires[1].send(&[script(COUNT, &read)]);
     wires[2].send(&[script(COUNT, &first)]);
     wires[3].send(&lines(&format!("SET {} 1; PUBLISH news 1", stage.key_at(node))));
@@ -115,16 +127,16 @@ async fn hung_disk(stage: &Stage) -> Result<(), String> {
 }
 
 /// Ordered commits that a failover loses are repeated before the scripts behind them.
-async fn failover(stage: &Stage, rng: &mut StdRng) -> Result<(), String> {
+async fn failover(stage: &Stage, way: &str, rng: &mut StdRng) -> Result<(), String> {
     let [first, second, node] = stage.nodes;
-    let key = stage.key_at(node);
+    let key = tag_at(stage, node).await?;
     let mut wire = stage.site.connect_steadily(node)?;
     for other in [first, second] {
         stage.apply(&Fault::Block(node, other));
     }
     let count = rng.random_range(2..7);
     for _ in 0..count {
-        wire.send(&[script(COUNT, &key)]);
+        wire.send(&[script(&format!("{way}{COUNT}"), &key)]);
         sleep(MOMENT / 8).await;
     }
     while stage.site.copies_of(&key).1[0] == node {

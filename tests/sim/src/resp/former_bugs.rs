@@ -1,4 +1,4 @@
-//! A scene for each bug that a random seed or a trial has found.
+//! A scene for each bug that a random seed or a trial has found, and for the traps of some mechanisms.
 //!
 //! A seed meets its bug by chance, and stops doing so when the node's timing changes. A scene causes each
 //! fault at the state that it needs, so any seed plays it. Each bug can be planted again, and its scene must
@@ -11,6 +11,7 @@ mod crowds;
 mod feed;
 mod history;
 mod lone_writes;
+mod open_collections;
 mod paces;
 mod pipelines;
 mod recoveries;
@@ -21,6 +22,7 @@ mod shared_state;
 mod standby;
 mod subscribers;
 mod two_disks;
+mod unlocked;
 mod weak_sync;
 
 use caskade_base::mutation::Mutation;
@@ -28,6 +30,7 @@ use caskade_base::pool::bugs::PoolBug;
 use caskade_cluster::state::bugs::ClusterBug;
 use caskade_data::DataBug;
 use caskade_frontend::bugs::FrontEndBug;
+use caskade_kv::DraftBug;
 use caskade_node::member::MemberBug;
 use caskade_transfer::bugs::TransferBug;
 use futures::future::LocalBoxFuture;
@@ -79,6 +82,17 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     DataBug::SettlesCopiesApart => replication::two_followers_have_different_strays,
     DataBug::AbandonedLockStays => requests::transaction_gives_up_behind_a_lock,
     FrontEndBug::RunsUnreadBehindFailure => pipelines::write_fails_before_unread_commands,
+    DataBug::PieceAfterRefusedPiece => unlocked::script_follows_one_that_finds_no_room,
+    DataBug::AbsentKeyIsNotCompared => unlocked::scripts_race_with_commands,
+    DataBug::UndeclaredKeyIsNotCompared => unlocked::scripts_race_with_commands,
+    DataBug::LockedKeyIsNoConflict => unlocked::scripts_race_with_commands,
+    DataBug::WrittenKeyIsNotCompared => unlocked::scripts_store_their_time,
+    DataBug::UnlockedReadShowsPending => unlocked::scripts_read_a_pending_write,
+    DataBug::UnlockedWriteIgnoresLimit => unlocked::scripts_fill_a_limited_database,
+    DataBug::UnlockedGroupTakesMessages => unlocked::message_follows_scripts,
+    DraftBug::VoidRunStaysInCollection => open_collections::script_runs_again_on_an_open_list,
+    DraftBug::GivesOpenCollection => open_collections::open_list_is_renamed_and_copied,
+    DraftBug::OpenCollectionsAreFree => open_collections::script_opens_many_hashes,
     FrontEndBug::UploadsHaveTheirWeight => paces::steady_upload_meets_a_bystander,
     FrontEndBug::UnreadRequestsKeepWeight => paces::pipelines_are_not_read,
     FrontEndBug::RunsForLeftClient => paces::client_leaves_while_its_write_waits_for_memory,

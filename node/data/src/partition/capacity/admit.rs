@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::gate::{Denial, Gate};
 use super::usage::{counted_bytes, database_of};
+use crate::partition::DataBug;
 use crate::partition::execute::{Stopped, Waiter, record};
 use crate::partition::primary::Primary;
 use crate::partition::surroundings::{Conditions, Surroundings, Unknown};
@@ -58,7 +59,9 @@ impl<A, R, D> Primary<A, Waiter<R>, D> {
     ) -> Result<(), Stopped<N::Damage>> {
         let Some(gate) = node.gate() else { return Ok(()) };
         let returns = matches!(action, Action::Once(once) if once.transaction().is_none());
-        if returns && !planted(Mutation::LimitStopsReturn) {
+        if returns && !planted(Mutation::LimitStopsReturn)
+            || DataBug::UnlockedWriteIgnoresLimit.is_planted() && matches!(action, Action::Evaluated(_))
+        {
             return Ok(());
         }
         self.admit((node, now), gate, records)

@@ -147,6 +147,7 @@ impl Usage {
         match action {
             Action::Inspect | Action::Stamp { with_value: false } => {}
             Action::Call(call) => call.keys().for_each(note),
+            Action::Evaluated(evaluated) => evaluated.keys().for_each(note),
             Action::Transaction(transaction) if is_without_touch(transaction) => {}
             Action::Transaction(transaction) => note_steps(transaction),
             Action::Once(once) => once.transaction().into_iter().for_each(note_steps),

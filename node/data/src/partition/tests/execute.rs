@@ -10,7 +10,7 @@ use caskade_engine::Record;
 use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::receipt_key;
 use caskade_kv::{
-    Action, Condition, Deadline, Effect, Entry, EventClasses, ExpireCondition, ExpiryPolicy, Failure, Newest,
+    Action, Condition, Deadline, Effect, Evaluated, EventClasses, ExpireCondition, ExpiryPolicy, Failure,
     Once, Operation, Outcome, Purpose, Share, Step, Transaction, TransactionId, TwoPhase,
 };
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
@@ -126,14 +126,16 @@ impl Runner for Trace {
                 let operation = match name {
                     "script-reads" => {
                         let key = bytes(&positional(&mut args, "the key")?);
-                        let Some(newest) = self.primary.newest_of(&self.node, &now, &[key]) else {
+                        let keys = std::slice::from_ref(&key);
+                        let Some(entries) = self.primary.read_unlocked(&self.node, &now, keys) else {
                             return Ok(format!("{reply} has to read by an operation\n"));
                         };
-                        writeln!(out, "{reply} sees {}", shown(&newest))?;
-                        match unchanged(newest) {
-                            Some(operation) => operation,
-                            None => return Ok(out),
-                        }
+                        let values = Vec::from_iter(entries.iter().flatten().map(|entry| &entry.value));
+                        writeln!(out, "{reply} sees {values:?}")?;
+                        let read = vec![(key.clone(), entries[0].as_ref().map_or(0, |it| it.version))];
+                        let follows_term = args.take_key("follows").map(str::parse).transpose()?;
+                        let evaluated = Evaluated { read, follows_term, ..Evaluated::default() };
+                        Operation { key, action: Action::Evaluated(Box::new(evaluated)) }
                     }
                     name => operation(name, &mut args)?,
                 };
@@ -178,19 +180,6 @@ impl Trace {
 
 fn emptied(dropped_receipts_until_ms: u64) -> Map {
     Map { dropped_receipts_until_ms, ..Map::default() }
-}
-
-fn shown(newest: &Newest) -> String {
-    let value = |(_, entry): &(Bytes, Option<Entry>)| entry.as_ref().map(|entry| entry.value.clone());
-    format!("{:?}", newest.entries.iter().map(value).collect::<Vec<_>>())
-}
-
-/// Returns the operation for whose answer a script that only read has to wait, if it saw a pending state.
-fn unchanged(newest: Newest) -> Option<Operation> {
-    let (key, _) = newest.entries.first().filter(|_| newest.is_pending)?.clone();
-    let version = |entry: Option<Entry>| entry.map_or(0, |entry| entry.version);
-    let watched = newest.entries.into_iter().map(|(key, entry)| (key, version(entry))).collect();
-    Some(Operation { key, action: Action::Transaction(Transaction { watched, steps: Vec::new() }) })
 }
 
 /// Returns the operation of a line such as `set w1 a=1 until=500`.

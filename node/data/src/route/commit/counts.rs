@@ -9,11 +9,11 @@ pub struct TransactionCounts {
     pub locks: u64,
     /// Shares that were sent to a partition's journal.
     pub votes: u64,
-    /// Attempts to commit writes under locks.
+    /// Attempts of the driver to commit writes.
     pub commits: u64,
     /// Those with keys in several partitions.
     pub wide_commits: u64,
-    /// Runs of scripts under locks, repeated ones included.
+    /// Runs of scripts in the driver, repeated ones included.
     pub script_runs: u64,
     /// Attempts that were given up, because a partition kept them waiting.
     pub stalls: u64,
@@ -37,7 +37,7 @@ impl Counter {
 pub(crate) struct Counters {
     pub(crate) locks: Counter,
     pub(super) votes: Counter,
-    pub(super) commits: Counter,
+    pub(crate) commits: Counter,
     pub(super) wide_commits: Counter,
     pub(crate) script_runs: Counter,
     pub(crate) stalls: Counter,

@@ -148,11 +148,6 @@ impl Hold {
         Some((*partition, (version / (SEQUENCE_MAX + 1)) as Term))
     }
 
-    /// Returns the origin of the ids of its new trees. Those of primaries are versions, which have 64 bits.
-    pub(crate) fn origin(&self) -> u128 {
-        self.id.0 | 1 << (u128::BITS - 1)
-    }
-
     /// Renews its locks from now on.
     pub(crate) fn keep(&mut self) {
         if self.renewed.is_none() {

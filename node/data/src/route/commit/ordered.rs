@@ -7,8 +7,10 @@ use caskade_base::exchange::abandoned;
 use caskade_base::id::{Partition, Term};
 use caskade_kv::Failure;
 use futures::FutureExt as _;
-use futures::future::Shared;
+use futures::future::{BoxFuture, Shared};
 use tokio::sync::oneshot;
+
+use crate::partition::DataBug;
 
 /// The end of an ordered commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,25 +27,43 @@ pub(crate) enum Fate {
 pub(crate) struct Ordered {
     /// The sequence that orders it.
     pub(crate) sequence: (Partition, Term),
-    fate: Shared<oneshot::Receiver<Fate>>,
+    fate: Shared<BoxFuture<'static, Fate>>,
 }
 
 impl Ordered {
-    pub(crate) fn new(sequence: (Partition, Term), fate: oneshot::Receiver<Fate>) -> Self {
-        Self { sequence, fate: fate.shared() }
+    pub(crate) fn new(
+        sequence: (Partition, Term),
+        fate: impl Future<Output = Fate> + Send + 'static,
+    ) -> Self {
+        Self { sequence, fate: fate.boxed().shared() }
+    }
+
+    /// Returns the handle of a commit whose end a task reports.
+    pub(crate) fn reported(sequence: (Partition, Term), fate: oneshot::Receiver<Fate>) -> Self {
+        Self::new(sequence, fate.map(|fate| fate.unwrap_or_else(|_| Fate::Failed(abandoned()))))
     }
 
     /// Returns the handle of a commit of several partitions. No sequence orders a later one behind it.
     pub(crate) fn unchained(fate: oneshot::Receiver<Fate>) -> Self {
-        Self::new((Partition::MAX, Term::MAX), fate)
+        Self::reported((Partition::MAX, Term::MAX), fate)
     }
 
     /// Waits for its end. Cancel safe.
     pub(crate) async fn fate(&self) -> Fate {
-        self.fate.clone().await.unwrap_or_else(|_| Fate::Failed(abandoned()))
+        self.fate.clone().await
     }
 
     pub(crate) fn is_published(&self) -> bool {
-        tokio::task::coop::unconstrained(self.fate()).now_or_never() == Some(Fate::Published)
+        self.known_fate() == Some(Fate::Published)
+    }
+
+    /// Returns whether it has ended without being published. Its sequence may go on all the same.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.known_fate().is_some_and(|fate| fate != Fate::Published)
+            && !DataBug::PieceAfterRefusedPiece.is_planted()
+    }
+
+    fn known_fate(&self) -> Option<Fate> {
+        tokio::task::coop::unconstrained(self.fate()).now_or_never()
     }
 }

@@ -16,7 +16,8 @@ use caskade_base::channels::Message;
 use caskade_base::id::Partition;
 use caskade_base::mutation::{Mutation, planted};
 use caskade_kv::{
-    Action, ActionError, Entry, Failure, Operation, Outcome, Step, beyond_limit, check_not_refused,
+    Action, ActionError, Entry, Failure, Operation, Outcome, Step, TransactionId, beyond_limit,
+    check_not_refused,
 };
 use tokio::time::Instant;
 
@@ -26,7 +27,7 @@ use super::inputs::{Fetched, Mode, of_read, void};
 use super::plain::Outcomes;
 use super::walks::Walks;
 use super::work::{Body, Done, Output, Part, Work};
-use super::workspace::{Abort, Published, REPLAYED, SharedWorkspace, Workspace};
+use super::workspace::{Abort, Published, SharedWorkspace, Workspace};
 use crate::partition::{check_key_count, is_blind};
 use crate::route::commit::rounds::WAVE_KEYS;
 
@@ -155,9 +156,7 @@ impl Attempt<'_> {
             were_assumed &= workspace.inputs.set(key, entry);
         }
         workspace.inputs.add(Ok(if pages.is_empty() { Fetched::Nothing } else { Fetched::Pages(pages) }))?;
-        // Only the lock brings the time that the last writer of such a key has seen.
-        let is_early = workspace.shown_us.is_some() && keys.iter().any(|key| workspace.stored(key).is_some());
-        Ok(were_assumed && !is_early || planted(Mutation::CommitGuess))
+        Ok(were_assumed && !workspace.has_early_time(keys) || planted(Mutation::CommitGuess))
     }
 
     /// Adds the keys that the round has guessed to the known ones. Returns the place of the first one.
@@ -172,20 +171,20 @@ impl Attempt<'_> {
         Ok(Some(known))
     }
 
-    /// Begins a round. `origin`: that of the ids of new trees. `hides`: readers wait for its keys.
-    pub(super) fn begin_round(&mut self, round: usize, origin: u128, hides: bool) {
+    /// Begins a round. `hides`: readers wait for its keys.
+    pub(super) fn begin_round(&mut self, round: usize, id: TransactionId, hides: bool) {
         let mut workspace = self.workspace.lock();
         workspace.inputs.reads_guesses = round >= BLIND_ROUNDS;
         workspace.is_later_round = round > 0;
         workspace.prepaid_bytes = self.group.members.iter().map(|member| member.work.bytes()).sum();
-        workspace.begin(origin);
+        workspace.begin(id);
         workspace.inputs.patience = (self.group.is_shared() || hides).then(|| self.patience());
     }
 
     /// Drops the last round, and returns whether an empty commit must confirm its abort. A page also differs
     /// from its head if the key has changed meanwhile.
     pub(super) fn doubts(&mut self, abort: &Abort) -> bool {
-        self.workspace.lock().begin(REPLAYED);
+        drop(self.workspace.lock().take_draft());
         matches!(abort, Abort::Failed(Failure::Damaged(_)))
     }
 

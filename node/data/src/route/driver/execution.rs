@@ -55,6 +55,9 @@ impl Driver {
     }
 
     async fn attempt_until_done(&self, group: &mut Group) -> Result<Results, Halt> {
+        if let Some(results) = self.attempt_unlocked(group).await {
+            return Ok(results);
+        }
         let mut keys = Vec::new();
         let (mut attempts, mut needs) = (0, 0);
         let mut deadline = Instant::now() + self.timeout();

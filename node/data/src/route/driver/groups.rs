@@ -18,11 +18,13 @@ use caskade_base::host::Heavy;
 use caskade_base::id::Partition;
 use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::slots::partition_of;
-use caskade_kv::Failure;
+use caskade_kv::{Failure, KeyHasher};
+use indexmap::IndexSet;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::attempt::Results;
 use super::handle::Driver;
 use super::work::{Ended, Part, Piece, Work};
 use super::workspace::Abort;
@@ -159,6 +161,18 @@ impl Group {
         self.members.iter().all(|member| member.work.is_plain())
     }
 
+    /// Returns the partition of the keys with which its members have entered their queue, if it is only one.
+    pub(super) fn partition(&self) -> Option<Partition> {
+        let mut all = self.members.iter().flat_map(|member| &member.partitions).copied();
+        all.next().filter(|first| all.all(|other| other == *first))
+    }
+
+    /// Returns the known keys of its members, each once.
+    pub(super) fn distinct_keys(&self) -> impl Iterator<Item = Bytes> {
+        let keys: IndexSet<&Bytes, KeyHasher> = self.members.iter().flat_map(Member::keys).collect();
+        keys.into_iter().cloned()
+    }
+
     pub(super) fn hot_keys(&self) -> Option<HotKeys> {
         HotKeys::of(self.members.iter().flat_map(|member| member.work.keys()))
     }
@@ -233,10 +247,12 @@ impl Group {
         }
     }
 
-    /// Notes the ordered commit of the first members. Their keys lead to this queue until it has ended.
-    pub(super) fn note_ordered(&mut self, commit: Ordered, count: usize) {
-        let claims =
-            self.members.iter_mut().take(count).flat_map(|it| std::mem::take(&mut it.claims)).collect();
+    /// Notes the ordered commit of the members with these results. Their keys lead to this queue until it
+    /// has ended.
+    pub(super) fn note_ordered(&mut self, commit: Ordered, results: &mut Results) {
+        results.iter_mut().flatten().for_each(|done| done.ordered = Some(commit.clone()));
+        let members = self.members.iter_mut().take(results.len());
+        let claims = members.flat_map(|it| std::mem::take(&mut it.claims)).collect();
         self.ordered.push_back(Unpublished { commit, claims });
     }
 

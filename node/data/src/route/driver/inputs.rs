@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_base::exchange::{Ticket, abandoned};
+use caskade_base::id::Partition;
 use caskade_base::pool::{Meter, Part, Share};
+use caskade_engine::slots::partition_of;
 use caskade_engine::spaces::{Space, space_of, tree_of};
 use caskade_kv::{
     Action, Entry, Expected, Failure, KeyHasher, KeyMap, Operation, Outcome, PageRequest, beyond_limit,
@@ -65,8 +67,6 @@ pub(super) type Fetch = BoxFuture<'static, Result<Fetched, Failure>>;
 /// The conditions of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// It has no locks, and fetches nothing.
-    AtOnce,
     /// It shares its thread with other tasks.
     Task,
     /// It has a thread of its own.
@@ -88,6 +88,10 @@ pub(super) struct Inputs {
     /// Whether a key without a copy on this node is read from its primary, to make the guess a good one.
     pub(super) reads_guesses: bool,
     pub(super) mode: Mode,
+    /// Whether the attempt takes no locks. It then aborts unless this node has all inputs at hand.
+    pub(super) is_unlocked: bool,
+    /// The partition of all keys of such an attempt, once it has one.
+    pub(super) partition: Option<Partition>,
     /// Longest wait for a fetch, if the locks are also those of other commands.
     pub(super) patience: Option<Duration>,
     /// The fetch after which the present run, which is void, must be repeated.
@@ -131,6 +135,8 @@ impl Inputs {
             bytes: 0,
             reads_guesses: false,
             mode: Mode::Task,
+            is_unlocked: false,
+            partition: None,
             patience: None,
             lack: None,
             wants_thread: false,
@@ -147,6 +153,7 @@ impl Inputs {
     pub(super) fn clear(&mut self) {
         (self.keys, self.guessed, self.answers, self.pages) = Default::default();
         self.used_guesses.clear();
+        self.partition = None;
         (self.bytes, self.has_guessed_page, self.distrusts_copies) = (0, false, false);
     }
 
@@ -188,13 +195,25 @@ impl Inputs {
             if place.is_some() {
                 continue;
             }
+            if self.is_unlocked && !self.is_at_hand(key) {
+                return Err(void());
+            }
             match self.driver.committer.in_copy(key) {
                 Some(entry) => self.guess(key, entry)?,
+                None if self.is_unlocked => return Err(void()),
                 None if self.reads_guesses => unread.push(key.clone()),
                 None => self.guess(key, self.driver.committer.recently_written(key))?,
             }
         }
         unread.chunks(READS_MAX).try_for_each(|keys| self.obtain(|inputs| inputs.read_unlocked(keys)))
+    }
+
+    /// Returns whether an attempt without locks can use a key. Its first key decides its partition.
+    pub(super) fn is_at_hand(&mut self, key: &[u8]) -> bool {
+        let partition: Partition = partition_of(key);
+        self.partition =
+            self.partition.or_else(|| self.driver.committer.is_primary(partition).then_some(partition));
+        self.partition == Some(partition)
     }
 
     /// Returns the stored record of a key of the present step, or of a page.
@@ -223,8 +242,8 @@ impl Inputs {
     /// # Errors
     /// The fetch has failed, or the run cannot wait for it and is void.
     pub(super) fn obtain(&mut self, start: impl FnOnce(&mut Self) -> Fetch) -> Result<(), Failure> {
-        if self.mode == Mode::AtOnce {
-            return Err(self.repeat());
+        if self.is_unlocked {
+            return Err(void());
         }
         let time_max = if self.driver.heavy.is_set() { HEAVY_FETCHING_MAX } else { FETCHING_MAX };
         if self.first_fetch.get_or_insert_with(Instant::now).elapsed() > time_max {
@@ -303,11 +322,6 @@ impl Inputs {
     }
 
     fn page(&mut self, key: &Bytes) -> Result<Option<Bytes>, Failure> {
-        if self.mode == Mode::AtOnce
-            && let Some(page) = self.driver.committer.router.cells.page_at_hand(key)
-        {
-            return Ok(page);
-        }
         if let Some(page) = self.pages.get(key) {
             return Ok(page);
         }

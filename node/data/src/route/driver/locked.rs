@@ -6,8 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caskade_base::mutation::{Mutation, planted};
 use caskade_engine::slots::partition_of;
-use caskade_kv::staging::Plan;
-use caskade_kv::{Concluded, Effect, Failure, Outcome};
+use caskade_kv::{Concluded, Effect, Failure, Outcome, Share};
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -56,7 +55,7 @@ impl Attempt<'_> {
         self.read_locked(&mut hold, 0)?;
         let mut count = self.group.members.len();
         for round in 0..ROUNDS_MAX {
-            self.begin_round(round, hold.origin(), hold.hides);
+            self.begin_round(round, hold.id, hold.hides);
             let (results, abort) = self.evaluate(&mut count, &mut || hold.keep()).await;
             // A wrong guess only costs a needless standstill, so its keys need no locks.
             if let (Some(abort @ Abort::NeedsStandstill(_)), 1) = (&abort, self.group.members.len()) {
@@ -102,7 +101,7 @@ impl Attempt<'_> {
         let is_awaited = |after: &&Ordered| match sequence {
             Some((partition, _)) if planted(Mutation::PieceAfterLostPiece) => partition != after.sequence.0,
             None if planted(Mutation::PublishBeforeDurable) => false,
-            _ => sequence != Some(after.sequence),
+            _ => sequence != Some(after.sequence) || after.has_failed(),
         };
         let awaited = Vec::from_iter(
             self.group.members.iter().filter_map(|it| it.piece.after.as_ref()).filter(is_awaited),
@@ -136,14 +135,7 @@ impl Attempt<'_> {
         let mut receipts: Vec<(Bytes, Effect)> = self.receipts(&results);
         let mut outcomes = Vec::new();
         let counts = Self::take_outcomes(&mut results, &mut outcomes);
-        let mut draft = self.workspace.lock().take_draft();
-        let originals = draft.originals.take().unwrap_or_default();
-        let (mut effects, events) = draft.into_effects();
-        let plan = {
-            let workspace = self.workspace.lock();
-            let stored = |key: &Bytes| workspace.inputs.keys.get(key)?.as_ref();
-            Plan::of(&mut effects, originals, stored)
-        };
+        let (Share { writes: mut effects, events }, plan) = self.workspace.lock().take_effects();
         let remembers = self.workspace.lock().has_calls && !self.driver.heavy.is_set();
         if !plan.is_empty() {
             // Its steps take too long for readers, and may renew a lock after a gap that showed its keys.
@@ -210,9 +202,7 @@ impl Attempt<'_> {
             return Err(if late.is_empty() { Halt::Conflict } else { Halt::Stalled(late) });
         };
         if let Some((sequence, fate)) = sequence.zip(fate).filter(|_| !planted(Mutation::ReplyAtOrdering)) {
-            let ordered = Ordered::new(sequence, fate);
-            results.iter_mut().flatten().for_each(|done| done.ordered = Some(ordered.clone()));
-            self.group.note_ordered(ordered, results.len());
+            self.group.note_ordered(Ordered::reported(sequence, fate), results);
         }
         // Only the members that may have keys in these partitions wait for them.
         if let Some((partitions, publication)) = late_shares {

@@ -32,6 +32,10 @@ pub trait Body: Send + Sync {
     fn is_long(&self) -> bool {
         false
     }
+    /// Returns whether it will probably need no locks, if this node is the primary of its keys.
+    fn tries_without_locks(&self) -> bool {
+        false
+    }
     /// Runs once.
     fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Output>;
 }

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use caskade_base::channels::Message;
 use caskade_base::exchange::abandoned;
 use caskade_base::mutation::{Mutation, planted};
-use caskade_base::pool::{Grant, Meter, Part, Share};
+use caskade_base::pool::{self, Grant, Meter, Part};
 use caskade_engine::spaces::{Space, is_internal, space_of};
+use caskade_kv::staging::Plan;
 use caskade_kv::{
-    Action, ActionError, Answer, At, Draft, Entry, Failure, Newest, Operation, Outcome, SHORT_COST_MAX, Step,
-    check_created, check_not_refused,
+    Action, ActionError, Answer, At, Draft, Entry, Failure, Operation, Outcome, SHORT_COST_MAX, Share, Step,
+    TransactionId, check_created, check_not_refused,
 };
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -25,8 +26,6 @@ use super::inputs::{Fetched, Inputs, Mode, of_read, void};
 use super::walks::{Stopper, Walks};
 use crate::route::commit::two_phase::UNNUMBERED;
 
-/// Origin of the tree ids of a draft whose records are not written, because a primary repeats its steps.
-pub(super) const REPLAYED: u128 = u128::MAX;
 /// Budget of one step on a thread that it shares with other tasks: about half a millisecond.
 const TASK_COST: u64 = 256 << 10;
 /// The cost that each key and each write adds to [`Workspace::size`].
@@ -56,8 +55,6 @@ pub type SharedWorkspace = Arc<Mutex<Workspace>>;
 pub struct Workspace {
     pub(super) inputs: Inputs,
     pub(super) draft: Draft,
-    /// Of a run at once: the steps that a primary has to repeat.
-    pub(super) replay: Option<Vec<Step>>,
     /// The messages of the present body.
     pub(super) messages: Vec<Published>,
     pub(super) aborted: Option<Abort>,
@@ -71,8 +68,6 @@ pub struct Workspace {
     pub(super) walks: Walks,
     /// Whether an earlier round of its attempt may have added locks.
     pub(super) is_later_round: bool,
-    /// Length of `replay` before the present body.
-    saved: usize,
     /// Number of the writing steps and messages of the present run.
     effects: usize,
     random: u64,
@@ -98,8 +93,7 @@ impl Workspace {
     pub fn new(driver: &Driver) -> SharedWorkspace {
         Arc::new(Mutex::new(Self {
             inputs: Inputs::new(driver.clone()),
-            draft: new_draft(driver, REPLAYED, 0),
-            replay: None,
+            draft: new_draft(driver, 0, 0),
             messages: Vec::new(),
             aborted: None,
             has_calls: false,
@@ -108,7 +102,6 @@ impl Workspace {
             flushed: Vec::new(),
             walks: Walks::default(),
             is_later_round: false,
-            saved: 0,
             effects: 0,
             random: 0,
             reply_bytes: 0,
@@ -118,14 +111,15 @@ impl Workspace {
     }
 
     /// Begins an evaluation of all parts, at the present time.
-    pub(super) fn begin(&mut self, origin: u128) {
+    pub(super) fn begin(&mut self, id: TransactionId) {
         let driver = &self.inputs.driver;
+        // Primaries derive the ids of new trees from versions, which have 64 bits.
+        let origin: u128 = id.0 | 1 << (u128::BITS - 1);
         self.draft = new_draft(driver, origin, driver.shared().time.now_ms());
-        self.replay = (origin == REPLAYED).then(Vec::new);
         self.draft.divides_strings = true;
         self.draft.cache = Some(Arc::clone(&driver.shared().memory.page_cache));
-        self.draft.originals = (origin != REPLAYED).then(Default::default);
-        self.draft.expected = Some(self.inputs.expected.clone());
+        self.draft.originals = Some(Default::default());
+        self.draft.expected = (!self.inputs.is_unlocked).then(|| self.inputs.expected.clone());
         self.draft.prepaid_bytes = self.prepaid_bytes;
         self.draft.set_meter(Arc::<Meter>::clone(&self.inputs.meter));
         // These only shrink.
@@ -139,30 +133,16 @@ impl Workspace {
 
     /// Ends the evaluation, and returns its effects.
     pub(super) fn take_draft(&mut self) -> Draft {
-        std::mem::replace(&mut self.draft, new_draft(&self.inputs.driver, REPLAYED, 0))
+        std::mem::replace(&mut self.draft, new_draft(&self.inputs.driver, 0, 0))
     }
 
-    /// Begins the run of a body without locks, on keys that this node has at hand.
-    pub fn begin_at_once(&mut self, newest: &Newest) {
-        self.begin(REPLAYED);
-        (self.inputs.mode, self.draft.expected) = (Mode::AtOnce, None);
-        self.inputs.patience = None;
-        for (key, entry) in &newest.entries {
-            self.inputs.set(key, entry.clone());
-        }
-        self.save();
-    }
-
-    /// Ends such a run, and frees its keys. Returns the steps that changed something.
-    ///
-    /// # Errors
-    /// The body has to run under locks, and is known to use these further keys.
-    pub fn end_at_once(&mut self) -> Result<Vec<Step>, Vec<Bytes>> {
-        let counts = self.is_certain() && self.aborted.is_none() && self.messages.is_empty();
-        let (steps, guessed) =
-            (self.replay.take().unwrap_or_default(), std::mem::take(&mut self.inputs.guessed));
-        self.release();
-        if counts { Ok(steps) } else { Err(guessed) }
+    /// Ends the evaluation. Returns the records of its commit, its events, and the writes before that commit.
+    pub(super) fn take_effects(&mut self) -> (Share, Plan) {
+        let mut draft: Draft = self.take_draft();
+        let originals = draft.originals.take().unwrap_or_default();
+        let (mut writes, events) = draft.into_effects();
+        let plan: Plan = Plan::of(&mut writes, originals, |key| self.inputs.keys.get(key)?.as_ref());
+        (Share { writes, events }, plan)
     }
 
     /// Frees its keys and effects, and returns their memory.
@@ -176,13 +156,12 @@ impl Workspace {
     /// Notes the state before a body.
     pub(super) fn save(&mut self) {
         self.draft.save();
-        (self.saved, self.effects) = (self.replay.as_ref().map_or(0, Vec::len), 0);
+        self.effects = 0;
     }
 
     /// Drops the effects of the present run of a body. Its inputs stay.
     pub fn roll_back(&mut self) {
         self.draft.roll_back();
-        self.replay.iter_mut().for_each(|steps| steps.truncate(self.saved));
         self.messages.clear();
         (self.effects, self.aborted, self.inputs.has_waited) = (0, None, false);
         self.long_cost = 0;
@@ -193,10 +172,7 @@ impl Workspace {
         let changes = self.draft.changes();
         let result = self.evaluate(&step)?;
         check_not_refused(&step, &result).map_err(|failure| self.fail(failure))?;
-        if self.draft.changes() != changes {
-            self.effects += 1;
-            self.record(step);
-        }
+        self.effects += usize::from(self.draft.changes() != changes);
         let mut outcome = result?;
         outcome.renumber(&|version| if version < UNNUMBERED { version } else { 0 });
         Ok(outcome)
@@ -216,7 +192,9 @@ impl Workspace {
         loop {
             match self.apply(step) {
                 Err(Failure::Damaged(_)) if self.inputs.distrust_copies() => {}
-                Err(failure) if failure.is_long() && self.inputs.mode != Mode::Thread => {
+                Err(failure)
+                    if failure.is_long() && self.inputs.mode != Mode::Thread && !self.inputs.is_unlocked =>
+                {
                     self.inputs.wants_thread = true;
                     return Err(self.inputs.repeat());
                 }
@@ -261,19 +239,11 @@ impl Workspace {
     /// Returns the grant of a large reply that outlasts the transaction.
     pub fn count_reply(&self, bytes: usize) -> Option<Grant> {
         let pool = &self.inputs.driver.shared().pool;
-        (bytes as u64 > pool.uncounted()).then(|| pool.count(Share::Clients, bytes as u64))
-    }
-
-    /// Keeps a step for the primary, if that has to repeat it.
-    fn record(&mut self, mut step: Step) {
-        if let Some(steps) = &mut self.replay {
-            step.fix_time(self.draft.now_ms());
-            steps.push(step);
-        }
+        (bytes as u64 > pool.uncounted()).then(|| pool.count(pool::Share::Clients, bytes as u64))
     }
 
     fn remove(&mut self, key: Bytes) {
-        // This deletion has no event. A flush runs under locks, so no primary repeats it.
+        // This deletion has no event.
         let step = Step::One(Operation { key, action: Action::DeleteUntil(u64::MAX) });
         // It reads no page and creates no bytes, so it cannot fail.
         drop(self.apply(&step));
@@ -337,6 +307,12 @@ impl Workspace {
     /// Returns the reply of TIME, in microseconds since 1970. The next writers of its keys get later ones.
     pub fn show_time_us(&mut self) -> u64 {
         *self.shown_us.insert(self.inputs.driver.show_time_us())
+    }
+
+    /// Returns whether TIME may have shown an earlier time than to the last writer of one of these keys,
+    /// which were read only during the run.
+    pub(super) fn has_early_time(&self, late_keys: &[Bytes]) -> bool {
+        self.shown_us.is_some() && late_keys.iter().any(|key| self.stored(key).is_some())
     }
 
     /// Returns the answer of other nodes to a question. `ask` returns it with its bytes in memory, and is

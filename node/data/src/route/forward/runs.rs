@@ -19,9 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caskade_base::exchange::{self, AnswerSender, Ticket};
 use caskade_engine::slots::partition_of;
-use caskade_kv::{
-    Action, ActionError, Answer, Failure, Newest, Operation, Outcome, Step, Transaction, sized,
-};
+use caskade_kv::{Action, ActionError, Answer, Failure, Operation, Outcome, Step, Transaction, sized};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -416,12 +414,6 @@ impl Router {
             }
         }
         Ticket::Waiting { answer, ordered: true }
-    }
-
-    /// Returns the newest states of keys, published or pending, if this node has them at hand. Returns `None`
-    /// while writes of these keys are in flight to another node: their connection must see them.
-    pub(crate) fn newest(&self, keys: &[Bytes]) -> Option<Newest> {
-        if self.runs.has_any(keys.iter()) { None } else { self.cells.newest(keys) }
     }
 
     fn start_next_run(self: &Arc<Self>, key: &Bytes, was_served: bool) {

@@ -4,21 +4,19 @@
 //! Invariant: such a node publishes the writes of all partitions in the order of its log.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use caskade_base::exchange::{AnswerSender, Ticket};
+use caskade_base::exchange::Ticket;
 use caskade_base::host::Host;
 use caskade_base::id::Partition;
-use caskade_kv::{Call, Operation, Outcome, is_long};
+use caskade_kv::{Call, Operation, is_long};
 
 use super::item::impossible;
-use crate::cells::Reply;
-use crate::cells::execute::Executed;
+use crate::route::commit::here::Started;
 use crate::route::driver::{Abort, Body, Driver, Output, Part, Work};
 use crate::route::presence::Presence;
 use crate::route::shape::as_command;
-use crate::route::way::{Command, Kind, Placement as _, starts_here};
+use crate::route::way::{Command, Kind, starts_here};
 
 /// The part of a node that executes the pipelines of its clients.
 pub struct Sequencer {
@@ -34,47 +32,21 @@ impl Sequencer {
 
     /// Executes an operation on this node, if it ends at once or enters the log of the only copies. Its
     /// ticket is *ordered* if operations on any key may follow it now. Returns `None` if nothing was done.
-    /// `is_guarded`: that includes a write whose keys do not have the versions that it names.
     #[inline]
-    pub fn try_here(&self, operation: &Operation, is_guarded: bool) -> Option<Ticket> {
+    pub fn try_here(&self, operation: &Operation) -> Option<Ticket> {
         let committer = &self.driver.committer;
         let (partition, kind) = as_command(operation, |command| {
             starts_here(&command, &**committer).then_some((command.partitions[0], command.kind))
         })?;
-        let (sender, answer) = AnswerSender::new();
-        let is_unmet = |outcome: &Outcome| {
-            is_guarded && matches!(outcome, Outcome::Transaction(None) | Outcome::Unmet | Outcome::Absent)
+        let Started { ticket, has_written, .. } = committer.start_here(partition, operation)?;
+        let counts = match &ticket {
+            Ticket::Ready(result) => !is_long(result),
+            Ticket::Waiting { ordered, .. } => *ordered || has_written && kind == Kind::Write,
         };
-        let mut has_written = false;
-        let mut is_failing = false;
-        let failures = committer.router.cells.failed_appends.load(Ordering::Relaxed);
-        let executed = committer.router.cells.execute_and_look(
-            partition,
-            operation,
-            Reply::Local(sender),
-            |primary, last| {
-                let waiter = primary.writer_after(last);
-                has_written = waiter.is_some_and(|waiter| !waiter.result.as_ref().is_ok_and(is_unmet));
-                is_failing = primary.repeats_appends();
-            },
-        );
-        match executed {
-            Executed::Done(result, Reply::Local(sender)) => {
-                sender.give_back(answer);
-                (!result.as_ref().is_ok_and(is_unmet) && !is_long(&result)).then_some(Ticket::Ready(result))
-            }
-            Executed::Ordered => {
-                // An overloaded log rejects an append at once, and takes it later, behind others.
-                is_failing |= committer.router.cells.failed_appends.load(Ordering::Relaxed) != failures;
-                let ordered = committer.is_sole() && !is_failing;
-                (has_written && kind == Kind::Write || ordered && !is_guarded)
-                    .then_some(Ticket::Waiting { answer, ordered })
-            }
-            _ => None,
-        }
+        counts.then_some(ticket)
     }
 
-    /// Returns whether a script of a pipeline may run at once, and hand its write to [`Self::try_here`].
+    /// Returns whether a script of a pipeline may run at once, because the log orders its write.
     pub fn tries_scripts_here(&self) -> bool {
         let script =
             Command { kind: Kind::Script, partitions: &[], key: None, is_call: false, is_long: false };

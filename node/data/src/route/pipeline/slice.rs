@@ -80,7 +80,7 @@ impl Slice {
     /// Executes an operation at once if that keeps the order, or else adds it.
     #[inline]
     pub fn submit(&self, sequencer: &Sequencer, operation: Operation) -> Ticket {
-        let here = self.is_empty().then(|| sequencer.try_here(&operation, false)).flatten();
+        let here = self.is_empty().then(|| sequencer.try_here(&operation)).flatten();
         here.unwrap_or_else(|| Ticket::Waiting { answer: self.add(operation, None), ordered: false })
     }
 
@@ -122,7 +122,7 @@ impl Slice {
                 .collect(),
         );
         let may_start = self.is_empty() && operation.action.writes();
-        let here = may_start.then(|| sequencer.try_here(&operation, false)).flatten();
+        let here = may_start.then(|| sequencer.try_here(&operation)).flatten();
         if here
             .as_ref()
             .is_some_and(|it| !matches!(it, Ticket::Waiting { ordered: true, .. } | Ticket::Ready(Ok(_))))

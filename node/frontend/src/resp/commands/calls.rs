@@ -92,14 +92,11 @@ impl std::fmt::Debug for Calls {
 
 impl Calls {
     pub(super) fn new(context: &Context<'_>) -> Self {
-        Self::of(context.table, context.server, context.client)
-    }
-
-    fn of(table: &'static CommandTable, server: &Arc<ServerState>, client: &Client) -> Self {
+        let server = context.server;
         Self {
-            table,
+            table: context.table,
             server: Arc::clone(server),
-            client: client.within_script(),
+            client: context.client.within_script(),
             workspace: Workspace::new(&server.driver),
             read_only: false,
             seed: 0,
@@ -109,11 +106,6 @@ impl Calls {
             tally: Tally::default(),
             uncounted: None,
         }
-    }
-
-    /// Returns commands of the same connection, for a run beside its later scripts.
-    pub(super) fn another(&self) -> Self {
-        Self::of(self.table, &self.server, &self.client)
     }
 
     /// Begins a run, and drops the effects of the one before it.

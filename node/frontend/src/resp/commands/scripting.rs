@@ -2,20 +2,17 @@
 //!
 //! A script runs in a workspace of the transaction driver, and its effects are committed together. So it is
 //! linearizable, its writes are durable together or not at all, and one that is ended has changed nothing. A
-//! short script whose keys this node has at hand runs at once: the primary repeats its writing steps, unless
-//! a key has changed. Every other one runs under the locks of its keys.
+//! short script whose declared keys this node has at hand runs at once. The driver runs every other one.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use caskade_base::exchange::{Ticket, abandoned};
-use caskade_base::mutation::{Mutation, planted};
 use caskade_base::pool::{Part, READ_COPIES};
-use caskade_data::{Abort, Body, InFlight, Output, SharedWorkspace};
-use caskade_kv::{Action, Failure, Newest, Operation, Outcome, Step, Transaction};
+use caskade_data::{Abort, Body, Committed, InFlight, Output, SharedWorkspace};
+use caskade_kv::Failure;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
@@ -31,9 +28,9 @@ use crate::resp::encoder::Protocol;
 use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 use crate::resp::reply_tree;
-use crate::resp::scripts::{Call, LOCKED_RUN, SHORT_RUN};
+use crate::resp::scripts::{Call, SHORT_RUN};
 use crate::resp::state::ServerState;
-use crate::script::{Program, Reply, Script, Void};
+use crate::script::{Habit, Program, Reply, Script, Void};
 use crate::stats::Tally;
 
 /// Bytes of arguments up to which an interpreter copies them without a grant.
@@ -211,7 +208,8 @@ pub(super) fn start(
         let job = async move { Ok(job(find.await?).with_present_rights()) }.shared();
         // The search holds the lock of the libraries, so it must not wait for the turn of the script.
         context.server.host.spawn_here(job.clone().map(drop));
-        return Ok(defer(context, declared(context, texts(3, 3 + count)).0, job.boxed()));
+        let keys = declared(context, texts(3, 3 + count)).0;
+        return Ok(defer(context, Deferred::new(keys, job.boxed(), false)));
     };
     let job = job(found?);
     let order = &context.client.order;
@@ -219,25 +217,37 @@ pub(super) fn start(
         && order.slice.is_empty()
         && order.in_flight != InFlight::Scripts
         && (!order.is_pipelined || context.server.sequencer.tries_scripts_here());
-    let ran = if may_run { job.run_at_once(order.is_pipelined) } else { Err(Vec::new()) };
-    let RanAtOnce { reply, written, called } = match ran {
+    let ran = if may_run { job.run_at_once() } else { Err(Vec::new()) };
+    let (reply, Committed { pending, writes, .. }) = match ran {
         Ok(ran) => ran,
         Err(found) => {
             let keys = job.call.keys.iter().cloned().chain(found).collect();
-            return Ok(defer(context, keys, ready(Ok(job.with_present_rights())).boxed()));
+            let tries_without_locks = !job.call.habits().skips(Habit::Locking);
+            let job = ready(Ok(job.with_present_rights())).boxed();
+            return Ok(defer(context, Deferred::new(keys, job, tries_without_locks)));
         }
     };
-    context.client.calls = Some(Arc::<Mutex<Calls>>::clone(&job.calls));
-    context.tally.merge(job.calls.lock().tally);
-    let Some(written) = written else {
-        called.record(job.server.plane.monitors());
+    let Job { server, calls, protocol, .. } = job;
+    let called = std::mem::take(&mut calls.lock().client.called);
+    context.tally.merge(calls.lock().tally);
+    context.client.calls = Some(calls);
+    let Some(ticket) = pending else {
+        called.record(server.plane.monitors());
         reply_tree::encode(&reply, &mut context.to, context.tally);
         return Ok(Handle::Written);
     };
-    if context.client.order.is_total && !matches!(written.ticket, Ticket::Waiting { ordered: true, .. }) {
+    if context.client.order.is_total && !matches!(ticket, Ticket::Waiting { ordered: true, .. }) {
         context.client.order.in_flight = InFlight::Closed;
     }
-    Ok(Handle::Soon(Box::pin(job.wait(written, reply, called))))
+    Ok(Handle::Soon(Box::pin(async move {
+        let done = match ticket.wait().await {
+            Ok(_) => Ok((reply, Tally::default())),
+            Err(failure) if writes => Err(Refusal::of_write(&failure)),
+            Err(failure) => Err(failure.into()),
+        };
+        called.record(server.plane.monitors());
+        encode(done, protocol)
+    })))
 }
 
 /// Returns the stored keys of a script's KEYS, without the texts that are no keys, and the KEYS if they
@@ -250,13 +260,8 @@ fn declared(context: &Context<'_>, names: Vec<Bytes>) -> (Vec<Bytes>, Option<Vec
     (names.iter().filter_map(|name| namespace.stored_key(name).ok()).collect(), Some(names))
 }
 
-/// Lets a program run under the locks of its keys: in the transaction that EXEC collects, or in a slice.
-fn defer(
-    context: &mut Context<'_>,
-    keys: Vec<Bytes>,
-    job: BoxFuture<'static, Result<Job, Refusal>>,
-) -> Handle {
-    let script = Deferred::new(keys, job);
+/// Lets the driver run a program: in the transaction that EXEC collects, or in a slice.
+fn defer(context: &mut Context<'_>, script: Arc<Deferred>) -> Handle {
     if let Some(Within::Transaction(collected)) = context.within {
         return Handle::Later(collected.lock().add_body(script));
     }
@@ -275,14 +280,14 @@ fn defer(
     ))
 }
 
-/// Returns the reply of a program that has run under locks, and shows its commands to the monitors.
+/// Returns the reply of a program that the driver has run, and shows its commands to the monitors.
 fn reply_of(server: &ServerState, output: Result<Output, Abort>) -> Later {
     let (reply, called) = ran(output);
     called.record(server.plane.monitors());
     reply
 }
 
-/// A program that runs under the locks of its keys.
+/// A program that the driver runs.
 struct Deferred {
     keys: Vec<Bytes>,
     job: Shared<BoxFuture<'static, Result<Job, Refusal>>>,
@@ -290,11 +295,22 @@ struct Deferred {
     ended: OnceLock<Void>,
     /// Whether it has taken too long beside other commands.
     is_long: AtomicBool,
+    tries_without_locks: bool,
 }
 
 impl Deferred {
-    fn new(keys: Vec<Bytes>, job: BoxFuture<'static, Result<Job, Refusal>>) -> Arc<Self> {
-        Arc::new(Self { keys, job: job.shared(), ended: OnceLock::new(), is_long: AtomicBool::new(false) })
+    fn new(
+        keys: Vec<Bytes>,
+        job: BoxFuture<'static, Result<Job, Refusal>>,
+        tries_without_locks: bool,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            keys,
+            job: job.shared(),
+            ended: OnceLock::new(),
+            is_long: AtomicBool::new(false),
+            tries_without_locks,
+        })
     }
 }
 
@@ -305,6 +321,10 @@ impl Body for Deferred {
 
     fn is_long(&self) -> bool {
         self.is_long.load(Ordering::Relaxed)
+    }
+
+    fn tries_without_locks(&self) -> bool {
+        self.tries_without_locks
     }
 
     fn run<'a>(&'a self, workspace: &'a SharedWorkspace) -> BoxFuture<'a, Output> {
@@ -333,7 +353,10 @@ impl Body for Deferred {
             let mut calls = job.calls.lock();
             let (reply, mut workspace) =
                 (encode(reply.map(|reply| (reply, calls.tally)), job.protocol), workspace.lock());
-            if workspace.is_certain() {
+            if workspace.is_unlocked() {
+                job.call.habits().note(Habit::Locking, workspace.needs_locks());
+            }
+            if workspace.is_certain() || workspace.is_unlocked() {
                 workspace.reserve(Part::Replies, tree_bytes + reply.0.len() as u64);
             }
             output((reply, std::mem::take(&mut calls.client.called)), &workspace)
@@ -349,23 +372,6 @@ fn encode(done: Result<(Reply, Tally), Refusal>, protocol: Protocol) -> Later {
         reply_tree::encode(&reply, to, tally);
         Ok(())
     })
-}
-
-/// A program that has run at once.
-struct RanAtOnce {
-    reply: Reply,
-    /// The write of its effects. `None`: it had none, and all that it saw was published.
-    written: Option<Written>,
-    /// Its commands, for monitors.
-    called: ScriptLines,
-}
-
-/// The write of a program's effects, which is void if one of its keys has changed since it was read.
-struct Written {
-    ticket: Ticket,
-    /// Whether there are effects. Without any, the write only waits until all that the program saw is
-    /// published (rule R6).
-    changes: bool,
 }
 
 /// A program that was called, and its commands.
@@ -389,56 +395,20 @@ impl Job {
     /// Runs the program on this thread, if this node has its keys at hand.
     ///
     /// # Errors
-    /// It has had no effect, and must run under locks: it takes long, or needs more, such as these keys.
-    fn run_at_once(&self, is_pipelined: bool) -> Result<RanAtOnce, Vec<Bytes>> {
-        let (keys, plane) = (&self.call.keys, &self.server.plane);
-        if self.server.scripts.skips_first_run(&self.call) || self.copied_bytes() > 0 {
+    /// It has had no effect, and needs the driver: it takes long, or needs more, such as these keys.
+    fn run_at_once(&self) -> Result<(Reply, Committed), Vec<Bytes>> {
+        let keys = &self.call.keys;
+        if self.call.habits().skips(Habit::Straying) || self.copied_bytes() > 0 {
             return Err(Vec::new());
         }
         let _turn = keys.first().map(|key| self.server.scripts.turn(key));
-        let newest =
-            if keys.is_empty() { Newest::default() } else { plane.newest(keys).ok_or_else(Vec::new)? };
-        self.calls.lock().workspace.lock().begin_at_once(&newest);
-        let reply = self.run_here(SHORT_RUN);
-        let mut calls = self.calls.lock();
-        let steps = calls.workspace.lock().end_at_once();
-        self.server.scripts.note_first_run(&self.call, steps.as_ref().is_err_and(|found| !found.is_empty()));
-        let steps = steps?;
-        let Some(Ok(reply)) = reply else { return Err(Vec::new()) };
-        let (changes, called) = (!steps.is_empty(), std::mem::take(&mut calls.client.called));
-        let written = keys.first().filter(|_| changes || newest.is_pending).map(|key| {
-            let operation = Operation { key: key.clone(), action: if_unchanged(newest, steps) };
-            // Later commands follow at once, so the program must not have to run again.
-            let ticket = if is_pipelined {
-                self.server.sequencer.try_here(&operation, true)
-            } else {
-                Some(plane.submit(operation))
-            };
-            ticket.map(|ticket| Written { ticket, changes }).ok_or_else(Vec::new)
-        });
-        Ok(RanAtOnce { reply, written: written.transpose()?, called })
-    }
-
-    /// Waits for the write of a run at once. If a key had changed, runs the program again under locks.
-    async fn wait(self, Written { ticket, changes }: Written, reply: Reply, called: ScriptLines) -> Later {
-        let done = match ticket.wait().await {
-            Ok(Outcome::Transaction(None) | Outcome::Unmet | Outcome::Absent) => {
-                // The client has used these commands for other programs meanwhile.
-                let calls = Arc::new(Mutex::new(self.calls.lock().another()));
-                let mut job = Self { calls, ..self }.with_present_rights();
-                if planted(Mutation::RerunInLaterDatabase) {
-                    job.caller.database = job.calls.lock().client.database.clone();
-                }
-                let (server, keys) = (Arc::clone(&job.server), job.call.keys.clone());
-                let script = Deferred::new(keys, ready(Ok(job)).boxed());
-                return reply_of(&server, server.sequencer.run_body(script, None).await);
-            }
-            Ok(_) => Ok((reply, Tally::default())),
-            Err(failure) if changes => Err(Refusal::of_write(&failure)),
-            Err(failure) => Err(failure.into()),
-        };
-        called.record(self.server.plane.monitors());
-        encode(done, self.protocol)
+        if !self.calls.lock().workspace.lock().begin_at_once(keys) {
+            return Err(Vec::new());
+        }
+        let reply = self.run_here(Habit::SlowAtOnce).and_then(Result::ok);
+        let committed = self.calls.lock().workspace.lock().end_at_once(reply.is_some());
+        self.call.habits().note(Habit::Straying, committed.as_ref().is_err_and(|found| !found.is_empty()));
+        committed.and_then(|committed| Ok((reply.ok_or_else(Vec::new)?, committed)))
     }
 
     /// Returns the memory of the interpreter's copies of large arguments: its own, and those for commands.
@@ -447,7 +417,7 @@ impl Job {
         if bytes > UNRESERVED_ARGUMENTS_BYTES { READ_COPIES * bytes as u64 } else { 0 }
     }
 
-    /// Does what [`Self::run_locked`] does, again and with more memory while the interpreter lacks it.
+    /// Does what [`Self::run_in_driver`] does, again and with more memory while the interpreter lacks it.
     async fn run_with_memory(
         &self,
         workspace: &SharedWorkspace,
@@ -458,22 +428,22 @@ impl Job {
             if granted > 0 && !workspace.lock().reserve(Part::Interpreter, granted) {
                 return Some(Ok(Reply::Null));
             }
-            match self.run_locked(workspace, ended).await {
+            match self.run_in_driver(workspace, ended).await {
                 Some(Err(void)) if void.lacks_memory() => self.calls.lock().grant_more(),
                 reply => return reply,
             }
         }
     }
 
-    /// Runs the program once under locks. `ended` gets the reason if no further run would end otherwise.
+    /// Runs the program once in the driver. `ended` gets the reason if no further run would end otherwise.
     /// Returns `None` if it keeps the keys of other commands locked for too long.
-    async fn run_locked(
+    async fn run_in_driver(
         &self,
         workspace: &SharedWorkspace,
         ended: &OnceLock<Void>,
     ) -> Option<Result<Reply, Void>> {
         if !workspace.lock().wants_thread() {
-            let (began, reply) = (Instant::now(), self.run_here(LOCKED_RUN));
+            let (began, reply) = (Instant::now(), self.run_here(Habit::SlowInDriver));
             if began.elapsed() > SHORT_RUN {
                 // Otherwise the other clients of this thread would wait for the whole group.
                 tokio::task::yield_now().await;
@@ -483,6 +453,10 @@ impl Job {
             if let Some(reply) = reply.or(dropped) {
                 return Some(reply);
             }
+        }
+        if workspace.lock().is_unlocked() {
+            workspace.lock().ask_for_locks();
+            return Some(Ok(Reply::Null));
         }
         self.calls.lock().begin(&self.caller);
         workspace.lock().enter_thread();
@@ -499,24 +473,8 @@ impl Job {
     }
 
     /// Runs the program on this thread; `None` if it takes long.
-    fn run_here(&self, time: Duration) -> Option<Result<Reply, Void>> {
+    fn run_here(&self, slow: Habit) -> Option<Result<Reply, Void>> {
         self.calls.lock().begin(&self.caller);
-        self.server.scripts.run_here(&self.call, Box::new(Arc::clone(&self.calls)), time)
+        self.server.scripts.run_here(&self.call, Box::new(Arc::clone(&self.calls)), slow)
     }
-}
-
-/// Returns an action that executes the steps unless a key has changed since it was read.
-fn if_unchanged(read: Newest, mut steps: Vec<Step>) -> Action {
-    // One command on one present key, as in the release of a lock, costs less without a transaction.
-    if let ([(_, Some(entry))], [Step::One(operation)]) = (&read.entries[..], &mut steps[..])
-        && operation.action.writes()
-        && !matches!(operation.action, Action::Call(_))
-    {
-        return Action::IfVersion(
-            entry.version,
-            Box::new(std::mem::replace(&mut operation.action, Action::Read)),
-        );
-    }
-    let watched = read.entries.into_iter().map(|(key, entry)| (key, entry.map_or(0, |entry| entry.version)));
-    Action::Transaction(Transaction { watched: watched.collect(), steps })
 }
