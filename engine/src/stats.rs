@@ -50,7 +50,7 @@ pub struct DataFileStats {
     pub name: String,
     /// Bytes of the file, without preallocated space.
     pub bytes: u64,
-    /// Bytes of the live keys' records in it.
+    /// Bytes of the live keys' records in it; an estimate if it is compressed.
     pub live_bytes: u64,
     /// Bytes of its tombstones that are their key's newest record.
     pub tombstone_bytes: u64,
@@ -71,8 +71,10 @@ pub struct EngineStats {
     pub tombstones: u64,
     /// Bytes of the data files, without preallocated space.
     pub disk_bytes: u64,
-    /// Bytes of the live keys' records.
+    /// Bytes of the live keys' records, before any compression.
     pub live_bytes: u64,
+    /// Bytes by which compression has shortened them: an estimate in files that have dead records too.
+    pub saved_bytes: u64,
     /// Number of data files.
     pub data_files: u64,
     /// Number of data files that are open.
@@ -93,9 +95,14 @@ pub struct EngineStats {
 }
 
 impl EngineStats {
+    /// Returns the bytes that the live records take in the data files.
+    pub fn stored_live_bytes(&self) -> u64 {
+        self.live_bytes.saturating_sub(self.saved_bytes)
+    }
+
     /// Returns the bytes of the data files for every 100 bytes of live records; 0 if no record is live.
     pub fn disk_per_live_percent(&self) -> u64 {
-        self.disk_bytes.saturating_mul(100).checked_div(self.live_bytes).unwrap_or(0)
+        self.disk_bytes.saturating_mul(100).checked_div(self.stored_live_bytes()).unwrap_or(0)
     }
 }
 

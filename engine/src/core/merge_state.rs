@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::history::kept_states::KeptStatesSource;
-use crate::options::{MergeWindow, Options};
+use crate::options::{Compression, MergeWindow, Options};
 use crate::record::Version;
 use crate::slots::{Partition, all_partitions};
 use crate::task::TaskStatus;
@@ -26,6 +26,7 @@ pub(crate) struct Policy {
     pub(crate) trigger_bytes: u64,
     pub(crate) small_file: u64,
     pub(crate) window: MergeWindow,
+    pub(crate) compression: Compression,
 }
 
 impl Policy {
@@ -35,6 +36,7 @@ impl Policy {
             trigger_bytes: options.merge_trigger_bytes,
             small_file: options.merge_small_file,
             window: options.merge_window,
+            compression: options.compression,
         }
     }
 }
@@ -52,6 +54,8 @@ pub(crate) struct Merges {
     pub(crate) frees_tombstones: AtomicBool,
     /// Whether the owner needs the memory of the tombstones.
     pub(crate) memory_short: AtomicBool,
+    /// Whether the owner of a replicated store has allowed packed files.
+    pub(crate) may_pack: AtomicBool,
     pub(crate) kept_states: KeptStatesSource,
     policy: Mutex<Policy>,
     /// The store is being closed: a run must stop, and no other may begin.
@@ -76,6 +80,7 @@ impl Merges {
             running: Mutex::new(()),
             frees_tombstones: AtomicBool::new(false),
             memory_short: AtomicBool::new(false),
+            may_pack: AtomicBool::new(false),
             kept_states: KeptStatesSource::new(),
             stop: AtomicBool::new(false),
             are_hints_wanted: AtomicBool::new(false),
@@ -99,6 +104,10 @@ impl Merges {
     /// Takes the triggers and the window of these options.
     pub(crate) fn set_policy(&self, options: &Options) {
         *self.policy.lock() = Policy::of(options);
+    }
+
+    pub(crate) fn set_compression(&self, compression: Compression) {
+        self.policy.lock().compression = compression;
     }
 
     /// Returns the status of the running merge, or else of the last one.

@@ -314,12 +314,18 @@ impl Core {
         let totals = self.keydir.totals();
         let counters = self.log.counters();
         let (data_files, open_files) = self.files.counts();
+        let files = self.files.all();
+        let saved = |file: &Arc<DataFile>| {
+            let live_bytes = self.keydir.figures().of(file.slot).live_bytes;
+            live_bytes - file.stored_share(live_bytes)
+        };
         EngineStats {
             records_total: counters.records.load(Ordering::Relaxed),
             live_keys: totals.live_keys,
             tombstones: totals.tombstones,
-            disk_bytes: self.files.all().iter().map(|file| file.len()).sum(),
+            disk_bytes: files.iter().map(|file| file.len()).sum(),
             live_bytes: totals.live_bytes,
+            saved_bytes: files.iter().map(saved).sum(),
             data_files: data_files as u64,
             open_files: open_files as u64,
             appends: counters.appends.load(Ordering::Relaxed),
@@ -337,7 +343,7 @@ impl Core {
             DataFileStats {
                 name: file.path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
                 bytes: file.len(),
-                live_bytes,
+                live_bytes: file.stored_share(live_bytes),
                 tombstone_bytes,
                 is_active: file.is_active(),
                 is_damaged: file.is_damaged(),

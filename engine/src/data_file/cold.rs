@@ -53,6 +53,16 @@ impl DataFile {
 }
 
 impl Content {
+    /// Returns whether the page cache has the bytes at this place.
+    #[inline]
+    pub(super) fn is_cached(&self, file: &DataFile, at: Location) -> bool {
+        let (offset, len) = file.extent(at);
+        match &self.mapping {
+            Some(mapping) => mapping.is_cached(offset, len),
+            None => self.handle.is_cached(offset, len),
+        }
+    }
+
     /// Makes sure that bytes which were just read are in the page cache. ZFS keeps them in a cache of its
     /// own, and fills the page cache only for a mapping, so a popular record would stay cold.
     pub(super) fn keep_cached(&self, offset: u64, len: usize) {
@@ -76,10 +86,9 @@ impl FileTable {
 
     fn is_cached(&self, at: Location) -> bool {
         let found = self.with_file(at, |file| {
-            let (offset, len) = file.extent(at);
-            Ok(self.with_content(file, |content| match &content.mapping {
-                Some(mapping) => Ok(mapping.is_cached(offset, len)),
-                None => Ok(content.handle.is_cached(offset, len)),
+            Ok(self.with_content(file, |content| match content.unpacker {
+                Some(_) => Ok(content.has_packed_cached(file, at)),
+                None => Ok(content.is_cached(file, at)),
             })?)
         });
         found.unwrap_or(true)
@@ -92,6 +101,7 @@ impl FileTable {
         let open = |&at: &Location| {
             let file = self.get(at.file)?;
             let content = self.with_content(&file, |content| Ok(Arc::clone(content))).ok()?;
+            content.prepare();
             let handle = &content.handle;
             let is_direct = handle.as_file().is_some()
                 && caching != Caching::Always
@@ -136,7 +146,7 @@ impl FileTable {
         };
         let verify = |at: &Location| {
             let start = Some((at.offset - first.offset) as usize).filter(|start| *start < bytes.len())?;
-            Stored::verify(&file, at.offset, bytes.slice(start..)).ok()
+            Stored::verify(&file, content.unpacker.as_deref(), at.offset, bytes.slice(start..)).ok()
         };
         Some(places.iter().map(verify).collect())
     }
@@ -170,7 +180,8 @@ impl FileTable {
             if let Some(bytes) = bytes.as_ref().filter(|_| *is_kept) {
                 content.keep_cached(at.offset.into(), bytes.len());
             }
-            bytes.and_then(|bytes| Stored::verify(file, at.offset, bytes).ok()).or_else(|| {
+            let verify = |bytes| Stored::verify(file, content.unpacker.as_deref(), at.offset, bytes).ok();
+            bytes.and_then(verify).or_else(|| {
                 content.handle.load(at.offset.into(), at.len as usize);
                 self.read(*at).ok()
             })

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::error::IoError;
 use crate::file_system::FileHandle;
 use crate::file_system::passing::read_in_passing;
-use crate::format::{Bad, FILE_HEADER_LEN, Header, Kind, Parsed, RECORD_HEADER_LEN, Salt};
+use crate::format::{Bad, FILE_HEADER_LEN, FileHeader, Header, Kind, Parsed, RECORD_HEADER_LEN, Salt};
 
 const WINDOW_BYTES: usize = 1 << 20;
 
@@ -29,7 +29,7 @@ pub(crate) enum Bounds {
 /// The next item in a file.
 #[derive(Debug)]
 pub(crate) enum Found<'a> {
-    /// A whole record other than a mark; the members of a batch were checked too.
+    /// A whole record other than a mark or a dictionary; the members of a batch were checked too.
     Record { offset: u64, record: Parsed<'a> },
     /// Bytes that are not a whole record.
     Bad { offset: u64, bytes: u64, reason: Bad },
@@ -55,6 +55,7 @@ pub(crate) struct End {
 pub(crate) struct Scanner {
     window: Window,
     salt: Salt,
+    is_packed: bool,
     len: u64,
     offset: u64,
     /// The highest offset up to which a mark states that the file was durable.
@@ -65,14 +66,15 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    pub(crate) fn new(file: Arc<dyn FileHandle>, path: &Path, salt: Salt, len: u64) -> Self {
+    pub(crate) fn new(file: Arc<dyn FileHandle>, path: &Path, header: &FileHeader, len: u64) -> Self {
         let start = FILE_HEADER_LEN as u64;
         let (path, bytes) = (path.to_owned(), Vec::new());
         let window =
             Window { file, path, len, ahead_end: len, start: 0, bytes, is_passing: false, was_cold: false };
         Self {
             window,
-            salt,
+            salt: header.salt,
+            is_packed: header.kind.is_packed(),
             len,
             offset: start,
             marked: start,
@@ -133,7 +135,7 @@ impl Scanner {
                 Ok(header) => {
                     self.offset = at + header.record_len();
                     self.ends_marked = header.kind == Kind::Mark && self.marked == at;
-                    if header.kind != Kind::Mark {
+                    if !matches!(header.kind, Kind::Mark | Kind::Dictionary) {
                         return self.record(at, &header);
                     }
                 }
@@ -182,6 +184,8 @@ impl Scanner {
         };
         let whole = match header.kind {
             Kind::Value | Kind::Tombstone => !header.in_batch(),
+            Kind::Packed => self.is_packed && record.unpacked_len().is_ok(),
+            Kind::Dictionary => self.is_packed,
             Kind::Batch => record.members(self.salt).is_ok(),
             Kind::Mark => match record.mark_at(at, self.salt) {
                 Some(durable) => {

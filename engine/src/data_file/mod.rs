@@ -11,6 +11,7 @@ mod cold;
 mod direct;
 pub(crate) mod file_scan;
 mod header;
+mod packed;
 pub(crate) mod probing;
 mod stored;
 mod unawaited;
@@ -24,7 +25,8 @@ use parking_lot::Mutex;
 
 pub(crate) use self::cold::{Caching, LARGE_BYTES};
 use self::direct::Direct;
-pub(crate) use self::stored::Stored;
+pub(crate) use self::packed::{Packing, Unpacker};
+pub(crate) use self::stored::{Stored, record_of};
 pub(crate) use self::unawaited::RecordReads;
 use crate::error::{IoError, ReadError};
 use crate::file_system::{FileHandle, FileSystem, Mapping, OpenMode};
@@ -32,7 +34,7 @@ use crate::format::{FileHeader, FileKind, Header, Kind, RECORD_HEADER_LEN, Salt}
 use crate::history::kept_states::KeptInFile;
 use crate::options::Options;
 
-/// Bytes that a read without the value has in memory at a time. The longest key fits.
+/// Bytes that a read without the value has in memory at a time. The longest key fits, and every packed record.
 pub(crate) const PIECE_BYTES: u32 = 512 << 10;
 
 /// A file's number in memory, reused after the file is removed; 0: no file.
@@ -43,7 +45,8 @@ pub(crate) type FileSlot = u16;
 pub(crate) struct Location {
     pub(crate) file: FileSlot,
     pub(crate) offset: u32,
-    /// Bytes to read so that the whole record is covered; the record may be shorter.
+    /// Bytes to read so that the whole record is covered; the record may be shorter. Of a packed
+    /// record it is the length that it has when unpacked.
     pub(crate) len: u32,
 }
 
@@ -74,6 +77,9 @@ pub(crate) struct DataFile {
     /// `merge`.
     reach: AtomicU64,
     pub(crate) kept: Mutex<KeptInFile>,
+    /// Bytes by which packing has shortened its records, dead ones included.
+    pub(crate) saved_bytes: AtomicU64,
+    pub(crate) packing: Mutex<Packing>,
 }
 
 // In ascending precedence: a state is replaced only by a later one, except that a damaged or lost file may
@@ -94,6 +100,8 @@ struct Content {
     handle: Arc<dyn FileHandle>,
     /// Opened by a read that wants it, and closed ahead of any file.
     direct: ArcSwapOption<Direct>,
+    /// `None`: the file is not packed.
+    unpacker: Option<Arc<Unpacker>>,
 }
 
 impl DataFile {
@@ -114,6 +122,8 @@ impl DataFile {
             bound: AtomicU64::new(if header.kind == FileKind::Log { header.id } else { 0 }),
             reach: AtomicU64::new(header.id),
             kept: Mutex::default(),
+            saved_bytes: AtomicU64::new(0),
+            packing: Mutex::new(Packing::of(header.kind)),
         }
     }
 
@@ -127,8 +137,8 @@ impl DataFile {
         (len, map_len): (u64, Option<u64>),
     ) -> Self {
         let mapping = map_len.and_then(|len| file.map(len).ok().flatten());
-        let active =
-            Self::new(slot, path, header, Some(Content { mapping, handle: file, direct: None.into() }));
+        let content = Content { mapping, handle: file, direct: None.into(), unpacker: None };
+        let active = Self::new(slot, path, header, Some(content));
         active.grown_to(len);
         active
     }
@@ -435,9 +445,12 @@ impl FileTable {
     /// Reads and verifies the record at this place.
     pub(crate) fn read(&self, at: Location) -> Result<Stored, ReadError> {
         self.with_file(at, |file| {
+            if file.kind.is_packed() {
+                return self.read_packed(file, at);
+            }
             let mut bytes = Vec::with_capacity(at.len as usize);
             self.read_bytes(file, at.offset, at.len, &mut bytes)?;
-            Stored::verify(file, at.offset, bytes.into())
+            Stored::verify(file, None, at.offset, bytes.into())
         })
     }
 
@@ -567,7 +580,9 @@ impl FileTable {
         }
         let handle = self.open_handle(file)?;
         let mapping = if self.maps { handle.map(file.len()).ok().flatten() } else { None };
-        let content = Arc::new(Content { mapping, handle, direct: None.into() });
+        let unpacker = || Arc::new(Unpacker::new(&handle, &file.path, &file.header(), file.len()));
+        let unpacker = file.kind.is_packed().then(unpacker);
+        let content = Arc::new(Content { mapping, handle, direct: None.into(), unpacker });
         file.content.store(Some(content.clone()));
         self.admit(&mut open, file.clone());
         Ok(content)

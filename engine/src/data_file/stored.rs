@@ -2,12 +2,12 @@
 
 use bytes::{Buf as _, Bytes};
 
-use super::DataFile;
+use super::{DataFile, Unpacker};
 use crate::error::ReadError;
 use crate::format::{Header, Kind, Parsed, RECORD_HEADER_LEN, bound_of};
 use crate::record::Record;
 
-/// The verified bytes of a record.
+/// The verified bytes of a record, never packed.
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) header: Header,
@@ -32,15 +32,23 @@ impl Stored {
         Self { header, bytes: [&[0; RECORD_HEADER_LEN], key].concat().into() }
     }
 
-    /// Verifies the record with which these bytes from an offset of a file begin.
+    /// Verifies the record with which these bytes from an offset of a file begin, and unpacks it.
     #[inline]
-    pub(super) fn verify(file: &DataFile, offset: u32, bytes: Bytes) -> Result<Self, ReadError> {
+    pub(super) fn verify(
+        file: &DataFile,
+        unpacker: Option<&Unpacker>,
+        offset: u32,
+        bytes: Bytes,
+    ) -> Result<Self, ReadError> {
         let parsed = Parsed::parse(&bytes, file.salt).map_err(|bad| match bad {
             crate::format::Bad::Short => file.damaged(offset, "the file ends within it"),
             bad => file.damaged(offset, bad),
         })?;
         if !matches!(parsed.header.kind, Kind::Value | Kind::Tombstone) {
-            return Err(file.damaged(offset, "another record is there"));
+            return match unpacker.filter(|_| parsed.header.kind == Kind::Packed) {
+                Some(unpacker) => unpacker.unpack(offset.into(), &parsed),
+                None => Err(file.damaged(offset, "another record is there")),
+            };
         }
         let mut stored = Self { header: parsed.header, bytes };
         stored.bytes.truncate(stored.header.record_len() as usize);
@@ -50,6 +58,11 @@ impl Stored {
     /// Returns the record in memory of its own, so that it keeps no larger buffer alive.
     pub(crate) fn detached(&self) -> Self {
         Self { header: self.header, bytes: Bytes::copy_from_slice(&self.bytes) }
+    }
+
+    pub(crate) fn as_parsed(&self) -> Parsed<'_> {
+        let value = self.bytes.get(self.key_range().end..self.header.content_len() as usize);
+        Parsed { header: self.header, key: self.key(), value: value.unwrap_or_default() }
     }
 
     pub(crate) fn key(&self) -> &[u8] {
@@ -86,5 +99,17 @@ impl Stored {
             user_flags: self.header.user_flags,
             value,
         }
+    }
+}
+
+/// Returns a copy of a record that is not packed.
+pub(crate) fn record_of(Parsed { header, key, value }: &Parsed<'_>) -> Record {
+    debug_assert_ne!(header.kind, Kind::Packed);
+    Record {
+        key: Bytes::copy_from_slice(key),
+        version: header.version,
+        expiry_ms: header.expiry_ms,
+        user_flags: header.user_flags,
+        value: (header.kind != Kind::Tombstone).then(|| Bytes::copy_from_slice(value)),
     }
 }

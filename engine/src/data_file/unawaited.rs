@@ -31,10 +31,14 @@ impl<T> RecordReads<T> {
         Ok(Self { open: OpenReads::new()?, reads: 0 })
     }
 
-    /// Queues the read of a record. Returns the tag if there is no room, or the file is not open.
+    /// Queues the read of a record. Returns the tag if there is no room, or the file is not open with
+    /// its dictionary.
     pub(crate) fn push(&mut self, files: &FileTable, at: Location, is_busy: bool, tag: T) -> Option<T> {
         let Some(file) = files.get(at.file).filter(|_| files.has_room()) else { return Some(tag) };
         let Some(content) = file.content.load_full() else { return Some(tag) };
+        if content.unpacker.as_ref().is_some_and(|unpacker| !unpacker.is_prepared()) {
+            return Some(tag);
+        }
         let Some(cached) = content.handle.as_file() else { return Some(tag) };
         self.reads += 1;
         // Hashed, so that keys that are read in a cycle all get their turn.
@@ -54,6 +58,6 @@ impl<T> RecordReads<T> {
         if direct.is_none() && !bytes.is_empty() {
             content.keep_cached(offset.into(), bytes.len());
         }
-        Some((tag, Stored::verify(&file, offset, bytes).ok()))
+        Some((tag, Stored::verify(&file, content.unpacker.as_deref(), offset, bytes).ok()))
     }
 }

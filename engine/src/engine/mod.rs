@@ -20,7 +20,7 @@ use crate::error::{
 use crate::file_system::{FileSystem, RealFileSystem, Space};
 use crate::merge;
 use crate::open::{self, OpenStore};
-use crate::options::{Budget, Options};
+use crate::options::{Budget, Compression, Options};
 use crate::record::{Record, Version};
 use crate::recovery::Recovery;
 use crate::scan::{self, RangePage, Scan};
@@ -238,6 +238,12 @@ impl Engine {
     /// wait for at most one sync. [`restore`](crate::restore) makes a store of it.
     pub fn snapshot(&self, to: &Path) -> Result<Snapshot, SnapshotError> {
         snapshot::take(&self.0, to)
+    }
+
+    /// Replaces [`Options::compression`] from the next run of a merge on. [`Engine::merge`] applies it to all
+    /// files.
+    pub fn set_compression(&self, compression: Compression) {
+        self.0.merges.set_compression(compression);
     }
 
     /// Returns the rate limit of the store's merges: see [`Options::budget`].

@@ -189,3 +189,11 @@ pub trait FileHandle: Debug + Send + Sync {
         Ok(())
     }
 }
+
+/// Returns the bytes of the machine's memory; `u64::MAX` if the system does not report them.
+#[expect(unsafe_code, reason = "rustix has this figure only for Linux")]
+pub(crate) fn physical_memory_bytes() -> u64 {
+    // SAFETY: sysconf takes no pointer, and changes nothing.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    u64::try_from(pages).map_or(u64::MAX, |pages| pages.saturating_mul(rustix::param::page_size() as u64))
+}

@@ -27,7 +27,7 @@ pub(crate) fn records(bytes: &mut [u8], mut offset: u64, salt: Salt) {
         match header.kind {
             Kind::Mark => put(record, EXPIRY_AT, (salt.0 ^ offset).to_le_bytes()),
             Kind::Batch => members(&mut record[RECORD_HEADER_LEN..], salt),
-            Kind::Value | Kind::Tombstone => {}
+            Kind::Value | Kind::Tombstone | Kind::Packed | Kind::Dictionary => {}
         }
         seal(record, salt);
         offset += header.record_len();

@@ -9,11 +9,12 @@
 //! | bytes 4 | entries 4 | crc 4 |
 //! entry
 //! | version 8 | era 4 | offset 4 | len 4 | kind 1 | key len 2 | key | bound or expiry 8 | time 8 |
-//! | flags 8 |
+//! | flags 8 | saved 4 |
 //!
 //!   offset and len: of the record in the data file
 //!   kind: 0 a value, 1 a tombstone with its bound, 2 a value that expires (only releases write it), 3 such a
-//!   value with its expiry; 4 more if the record has the time of its append; 8 more if it has user flags
+//!   value with its expiry; 4 more if the record has the time of its append; 8 more if it has user flags;
+//!   16 more if it is packed, and so shorter by the saved bytes
 //!   format version 1: the same, but no entry states its flags
 //! ```
 //!
@@ -55,6 +56,8 @@ const DATED: u8 = 3;
 const TIMED: u8 = 4;
 /// Added to the kind of a value whose user flags are not 0.
 const FLAGGED: u8 = 8;
+/// Added to the kind of a packed value.
+const PACKED: u8 = 16;
 
 /// Length and checksum of a section.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,6 +138,8 @@ pub(crate) struct HintEntry<'a> {
     pub(crate) offset: u32,
     /// Bytes of the whole record.
     pub(crate) len: u32,
+    /// Bytes by which packing has shortened it.
+    pub(crate) saved_bytes: u32,
     /// The bound, if the record is a tombstone.
     pub(crate) bound: Option<u64>,
     /// Whether the record is a value that expires.
@@ -149,12 +154,18 @@ pub(crate) struct HintEntry<'a> {
 }
 
 impl<'a> HintEntry<'a> {
+    /// Returns the bytes of the whole record when it is not packed.
+    pub(crate) fn plain_len(&self) -> u32 {
+        self.len.saturating_add(self.saved_bytes)
+    }
+
     /// Returns the bytes of the encoded entry.
     pub(crate) fn encoded_len(&self) -> usize {
         let numbers = usize::from(self.bound_or_expiry().is_some())
             + usize::from(self.written_ms != 0)
             + usize::from(self.user_flags != 0);
-        KEY_AT + self.key.len() + numbers * size_of::<u64>()
+        let saved = if self.saved_bytes == 0 { 0 } else { size_of::<u32>() };
+        KEY_AT + self.key.len() + numbers * size_of::<u64>() + saved
     }
 
     fn bound_or_expiry(&self) -> Option<u64> {
@@ -172,7 +183,8 @@ impl<'a> HintEntry<'a> {
         };
         let kind = kind
             | if self.written_ms == 0 { 0 } else { TIMED }
-            | if self.user_flags == 0 { 0 } else { FLAGGED };
+            | if self.user_flags == 0 { 0 } else { FLAGGED }
+            | if self.saved_bytes == 0 { 0 } else { PACKED };
         put(&mut fixed, 0, self.version.to_le_bytes());
         put(&mut fixed, ERA_AT, self.era.to_le_bytes());
         put(&mut fixed, OFFSET_AT, self.offset.to_le_bytes());
@@ -190,6 +202,9 @@ impl<'a> HintEntry<'a> {
         if self.user_flags != 0 {
             buffer.extend_from_slice(&self.user_flags.to_le_bytes());
         }
+        if self.saved_bytes != 0 {
+            buffer.extend_from_slice(&self.saved_bytes.to_le_bytes());
+        }
     }
 
     /// Decodes the entry at the beginning of `bytes`; returns it and the bytes after it.
@@ -199,7 +214,7 @@ impl<'a> HintEntry<'a> {
         let key_len = array_at(fixed, KEY_LEN_AT).map(u16::from_le_bytes).ok_or(Bad::Short)?;
         let rest = bytes.get(KEY_AT..).ok_or(Bad::Short)?;
         let (key, rest) = rest.split_at_checked(key_len.into()).ok_or(Bad::Short)?;
-        let plain_kind = kind & !(TIMED | FLAGGED);
+        let plain_kind = kind & !(TIMED | FLAGGED | PACKED);
         let (bound, expiry_ms, rest) = match plain_kind {
             VALUE | EXPIRING => (None, 0, rest),
             TOMBSTONE => number(rest).map(|(bound, rest)| (Some(bound), 0, rest))?,
@@ -208,7 +223,11 @@ impl<'a> HintEntry<'a> {
         };
         let (written_ms, rest) = if kind & TIMED == 0 { (0, rest) } else { number(rest)? };
         let (user_flags, rest) = if kind & FLAGGED == 0 { (0, rest) } else { number(rest)? };
+        let (saved, rest) =
+            if kind & PACKED == 0 { (&[0; 4], rest) } else { rest.split_first_chunk().ok_or(Bad::Short)? };
+        let saved_bytes = u32::from_le_bytes(*saved);
         if kind & TIMED != 0 && written_ms == 0
+            || kind & PACKED != 0 && (saved_bytes == 0 || bound.is_some())
             || kind & FLAGGED != 0 && user_flags == 0
             || plain_kind == DATED && expiry_ms == 0
         {
@@ -219,6 +238,7 @@ impl<'a> HintEntry<'a> {
             era: u32_at(fixed, ERA_AT).ok_or(Bad::Short)?,
             offset: u32_at(fixed, OFFSET_AT).ok_or(Bad::Short)?,
             len: u32_at(fixed, LEN_AT).ok_or(Bad::Short)?,
+            saved_bytes,
             bound,
             expires: matches!(plain_kind, EXPIRING | DATED),
             expiry_ms,
@@ -280,14 +300,17 @@ mod tests {
         fn entries_read_back(
             version: u64, era: u32, offset: u32, len: u32, bound: Option<u64>, expires: bool, written_ms: u64,
             timed: bool, expiry_ms: Option<u64>, flags: Option<u64>, key: Vec<u8>, more: Vec<u8>,
+            saved: Option<u32>,
         ) {
             let expires = expires && bound.is_none();
             let written_ms = if timed { written_ms } else { 0 };
             let expiry_ms = expiry_ms.filter(|_| expires).unwrap_or(0);
             let key = &key[..];
             let user_flags = flags.unwrap_or(0);
+            let saved_bytes = saved.filter(|_| bound.is_none()).unwrap_or(0);
             let entry = HintEntry {
-                version, era, offset, len, bound, expires, expiry_ms, written_ms, user_flags, key,
+                version, era, offset, len, saved_bytes, bound, expires, expiry_ms, written_ms, user_flags,
+                key,
             };
             let mut bytes = Vec::new();
             entry.encode(&mut bytes);

@@ -5,7 +5,7 @@
 //!
 //! file header
 //! | magic 8 | format version 4 | kind 4 | file id 8 | salt 8 | crc 4 |
-//!   kind: 0 = log (written by appends), 1 = merged (written by a merge)
+//!   kind: 0 = log (written by appends), 1 = merged (written by a merge); `packed` has another one
 //!
 //! record
 //! | crc 4 | kind 1 | flags 1 | key len 2 | value len 4 | user flags 4 | version 8 | expiry 8 | era 4 | key |
@@ -54,6 +54,7 @@ pub(crate) mod first_release;
 pub(crate) mod fix_checksums;
 pub(crate) mod hint;
 pub(crate) mod marker;
+pub(crate) mod packed;
 pub(crate) mod standing;
 
 use std::fmt;
@@ -211,6 +212,8 @@ pub(crate) enum FileKind {
     Log,
     /// A merge. Such a file is never appended to.
     Merged,
+    /// A merge that [packs](packed) values.
+    Packed { dictionary_len: u32 },
 }
 
 /// The header of a data file.
@@ -310,8 +313,9 @@ impl FileHeader {
     pub(crate) fn encode(&self) -> [u8; FILE_HEADER_LEN] {
         let mut bytes = [0; FILE_HEADER_LEN];
         put(&mut bytes, 0, FILE_MAGIC);
-        put(&mut bytes, FILE_VERSION_AT, FORMAT_VERSION.to_le_bytes());
-        put(&mut bytes, FILE_KIND_AT, (self.kind as u32).to_le_bytes());
+        let (version, kind) = self.kind.encode();
+        put(&mut bytes, FILE_VERSION_AT, version.to_le_bytes());
+        put(&mut bytes, FILE_KIND_AT, kind.to_le_bytes());
         put(&mut bytes, FILE_ID_AT, self.id.to_le_bytes());
         put(&mut bytes, FILE_SALT_AT, self.salt.0.to_le_bytes());
         let crc = crc32fast::hash(&bytes[..FILE_CRC_AT]);
@@ -324,18 +328,12 @@ impl FileHeader {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Bad> {
         let bytes: &[u8; FILE_HEADER_LEN] = bytes.first_chunk().ok_or(Bad::Short)?;
         let crc_holds = u32_at(bytes, FILE_CRC_AT) == Some(crc32fast::hash(&bytes[..FILE_CRC_AT]));
-        match version_of(bytes, (FILE_MAGIC, first_release::FILE_MAGIC), crc_holds)? {
-            FORMAT_VERSION if crc_holds => {}
-            FORMAT_VERSION => return Err(Bad::Checksum),
-            // A flipped bit in the version field is damage; a later format keeps the checksum of this header.
-            version if crc_holds => return Err(Bad::FormatVersion(version)),
-            _ => return Err(Bad::Checksum),
+        let version = version_of(bytes, (FILE_MAGIC, first_release::FILE_MAGIC), crc_holds)?;
+        // A flipped bit in the version field is damage; a later format keeps the checksum of this header.
+        if !crc_holds {
+            return Err(Bad::Checksum);
         }
-        let kind = match u32_at(bytes, FILE_KIND_AT).ok_or(Bad::Short)? {
-            0 => FileKind::Log,
-            1 => FileKind::Merged,
-            kind => return Err(Bad::Kind(kind)),
-        };
+        let kind = FileKind::decode(version, u32_at(bytes, FILE_KIND_AT).ok_or(Bad::Short)?)?;
         let id = u64_at(bytes, FILE_ID_AT).ok_or(Bad::Short)?;
         let salt = Salt(u64_at(bytes, FILE_SALT_AT).ok_or(Bad::Short)?);
         Ok(Self { kind, id, salt })
@@ -349,10 +347,14 @@ pub(crate) enum Kind {
     Tombstone = 2,
     Batch = 3,
     Mark = 4,
+    Packed = 6,
+    Dictionary = 8,
 }
 
 /// Kind on disk of a [`Kind::Value`] that is a head.
 const KIND_OF_HEAD: u8 = 5;
+/// The same of a [`Kind::Packed`].
+const KIND_OF_PACKED_HEAD: u8 = 7;
 
 /// The fixed part of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -398,8 +400,11 @@ impl Header {
 
     pub(crate) fn encode(&self) -> [u8; RECORD_HEADER_LEN] {
         let mut bytes = [0; RECORD_HEADER_LEN];
-        let is_head = self.user_flags & HEAD != 0 && self.kind == Kind::Value;
-        bytes[KIND_AT] = if is_head { KIND_OF_HEAD } else { self.kind as u8 };
+        bytes[KIND_AT] = match self.kind {
+            Kind::Value if self.user_flags & HEAD != 0 => KIND_OF_HEAD,
+            Kind::Packed if self.user_flags & HEAD != 0 => KIND_OF_PACKED_HEAD,
+            kind => kind as u8,
+        };
         bytes[FLAGS_AT] = self.flags | ((self.user_flags >> LOW_USER_FLAGS) as u8) << HIGH_USER_FLAGS_AT;
         put(&mut bytes, KEY_LEN_AT, self.key_len.to_le_bytes());
         put(&mut bytes, VALUE_LEN_AT, self.value_len.to_le_bytes());
@@ -419,6 +424,9 @@ impl Header {
             3 => (Kind::Batch, 0),
             4 => (Kind::Mark, 0),
             KIND_OF_HEAD => (Kind::Value, HEAD),
+            6 => (Kind::Packed, 0),
+            KIND_OF_PACKED_HEAD => (Kind::Packed, HEAD),
+            8 => (Kind::Dictionary, 0),
             kind => return Err(Bad::Kind(kind.into())),
         };
         let low = u32_at(bytes, USER_FLAGS_AT).ok_or(Bad::Short)?;
@@ -438,7 +446,8 @@ impl Header {
         let fits = match kind {
             Kind::Value => content_len.is_some() && header.record_len() <= RECORD_LEN_MAX,
             Kind::Tombstone => content_len == Some(TOMBSTONE_VALUE_LEN),
-            Kind::Batch => bytes[FLAGS_AT] == 0 && header.key_len == 0,
+            Kind::Packed => content_len.is_some() && !header.in_batch(),
+            Kind::Batch | Kind::Dictionary => bytes[FLAGS_AT] == 0 && header.key_len == 0,
             Kind::Mark => bytes[FLAGS_AT] == 0 && header.key_len == 0 && header.value_len == 0,
         };
         if fits { Ok(header) } else { Err(Bad::Fields) }

@@ -11,12 +11,14 @@
 //! tests both the checksums and the code behind them. Inputs above [`INPUT_MAX`] are ignored.
 #![allow(clippy::expect_used, reason = "a broken promise must panic")]
 
+mod packed;
 mod stores;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+pub use self::packed::packed_file;
 use self::stores::{
     RESTORED, SNAPSHOT, STORE, Sealed, apply_one_more, at, newest, open, serves_only, snapshot_store,
 };
@@ -256,6 +258,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let seeds = [
         ("record", data_file[FILE_HEADER_LEN..].to_vec()),
         ("data_file", data_file),
+        ("packed_file", packed::seed()),
         ("hint_file", section(&store.hint)),
         ("eras_file", store.eras.clone()),
         ("snapshot_marker", store.marker.clone()),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use super::*;
+use crate::data_file::record_of;
 use crate::error::{ReadError, SnapshotError};
 use crate::file_system::FileSystem;
 use crate::format::{BOUND_OF_LOG_FILE, FLAG_IN_BATCH, FileKind, begin_batch, encode_mark, end_batch};
@@ -38,16 +39,6 @@ pub(super) fn open(disk: &FaultyFileSystem, directory: &str) -> Result<(Store, R
     Store::open_on(Arc::new(disk.clone()), options)
 }
 
-fn record(parsed: &Parsed<'_>) -> Record {
-    Record {
-        key: Bytes::copy_from_slice(parsed.key),
-        version: parsed.header.version,
-        expiry_ms: parsed.header.expiry_ms,
-        user_flags: parsed.header.user_flags,
-        value: (parsed.header.kind == Kind::Value).then(|| Bytes::copy_from_slice(parsed.value)),
-    }
-}
-
 /// Returns the record, or the members of the batch, at this offset of a file, with the length of the whole;
 /// `None` if it is not whole. Leaves out members that are invalid in a store whose eras are 0.
 fn whole_at(bytes: &[u8], offset: usize, salt: Salt) -> Option<(u64, Vec<Record>)> {
@@ -55,10 +46,12 @@ fn whole_at(bytes: &[u8], offset: usize, salt: Salt) -> Option<(u64, Vec<Record>
     let records = match parsed.header.kind {
         Kind::Value | Kind::Tombstone if parsed.header.in_batch() => return None,
         Kind::Value | Kind::Tombstone => vec![parsed],
+        // `packed_file` tests the files that may have these.
+        Kind::Packed | Kind::Dictionary => return None,
         Kind::Batch => parsed.members(salt).ok()?.into_iter().map(|(_, member)| member).collect(),
         Kind::Mark => parsed.mark_at(offset as u64, salt).map(|_| Vec::new())?,
     };
-    let counting = records.iter().filter(|parsed| parsed.header.era == 0).map(record);
+    let counting = records.iter().filter(|parsed| parsed.header.era == 0).map(record_of);
     Some((parsed.header.record_len(), counting.collect()))
 }
 

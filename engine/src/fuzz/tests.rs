@@ -110,6 +110,11 @@ proptest! {
     }
 
     #[test]
+    fn store_with_any_dictionary_and_frame_serves_the_stated_length_or_damage(input in inputs(packed::seed())) {
+        packed_file(&input);
+    }
+
+    #[test]
     fn store_with_any_hint_file_serves_only_valid_records(input in inputs(Sealed::get().hint.clone())) {
         // A whole hint, unrepaired: with `REPAIR` the target expects a section.
         hint_file(&mended(input, false));

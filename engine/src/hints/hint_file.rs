@@ -15,6 +15,7 @@ use crate::error::IoError;
 use crate::file_system::passing::read_ahead;
 use crate::file_system::{FileHandle, FileSystem};
 use crate::format::hint::{HINT_HEADER_LEN, HintEntry, HintHeader, SectionHead};
+use crate::format::packed::PACKED_VALUE_BYTES_MAX;
 use crate::format::{Bad, FILE_HEADER_LEN, FileHeader, Kind, Parsed, RECORD_HEADER_LEN, bound_of};
 use crate::slots::{PARTITIONS, Partition, partition_of};
 use crate::stretches::BYTES_PER_COST;
@@ -33,17 +34,19 @@ const KEPT_BYTES_MAX: usize = 24 << 20;
 
 /// Returns the hint entry of a record.
 pub(crate) fn entry_of<'a>(file_id: u64, offset: u64, record: &Parsed<'a>) -> HintEntry<'a> {
+    let is_value = matches!(record.header.kind, Kind::Value | Kind::Packed);
     HintEntry {
         version: record.header.version,
         era: record.header.era,
         // Both fit: files are below 4 GiB, records below 2 GiB.
         offset: offset as u32,
         len: record.header.record_len() as u32,
+        saved_bytes: record.saved_bytes(),
         bound: (record.header.kind == Kind::Tombstone).then(|| bound_of(file_id, record.value)),
-        expires: record.header.kind == Kind::Value && record.header.expiry_ms != 0,
-        expiry_ms: if record.header.kind == Kind::Value { record.header.expiry_ms } else { 0 },
+        expires: is_value && record.header.expiry_ms != 0,
+        expiry_ms: if is_value { record.header.expiry_ms } else { 0 },
         written_ms: record.header.written_ms,
-        user_flags: if record.header.kind == Kind::Value { record.header.user_flags } else { 0 },
+        user_flags: if is_value { record.header.user_flags } else { 0 },
         key: record.key,
     }
 }
@@ -170,7 +173,9 @@ pub(crate) struct HintSource {
 fn is_within(entry: &HintEntry<'_>, data_len: u64) -> bool {
     let (start, len) = (u64::from(entry.offset), u64::from(entry.len));
     let shortest = (RECORD_HEADER_LEN + entry.key.len()) as u64;
-    start >= FILE_HEADER_LEN as u64 && len >= shortest && start + len <= data_len
+    // The key and the time count too.
+    let is_packable = entry.saved_bytes == 0 || entry.plain_len() as usize <= 2 * PACKED_VALUE_BYTES_MAX;
+    start >= FILE_HEADER_LEN as u64 && len >= shortest && start + len <= data_len && is_packable
 }
 
 #[derive(Debug)]
@@ -386,7 +391,7 @@ pub(crate) fn write_hint(
 ) -> Result<HintWritten, IoError> {
     let open = || -> Result<Scanner, IoError> {
         let file = open_to_read(&**directory.file_system(), data_path)?;
-        Ok(Scanner::new(file, data_path, header.salt, data_len).in_passing())
+        Ok(Scanner::new(file, data_path, header, data_len).in_passing())
     };
     let mut sections = vec![SectionHead::default(); PARTITIONS.into()];
     let (mut kept, mut bytes) = (Some(Sections::new()), 0);
@@ -515,5 +520,5 @@ fn pass(
 
 /// Creates a scanner that shares the handle with the caller.
 pub(crate) fn scanner_of(file: &Arc<dyn FileHandle>, path: &Path, header: &FileHeader, len: u64) -> Scanner {
-    Scanner::new(file.clone(), path, header.salt, len)
+    Scanner::new(file.clone(), path, header, len)
 }

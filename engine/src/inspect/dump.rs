@@ -4,16 +4,14 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::file::{Batches, apparent_key};
 use super::place::Place;
 use super::report::{Damage, DamagedKey, InspectError};
 use crate::data_file::file_scan::Bounds;
-use crate::data_file::open_to_read;
-use crate::error::IoError;
+use crate::data_file::{Unpacker, open_to_read, record_of};
+use crate::error::{IoError, ReadError};
 use crate::file_system::{FileSystem, RealFileSystem};
-use crate::format::{Kind, bound_of};
+use crate::format::bound_of;
 use crate::hints::hint_file::{Visited, scanner_of, visit};
 use crate::record::Record;
 use crate::recovery::MARK_MISSING;
@@ -42,7 +40,7 @@ pub struct DumpedRecord {
     pub record: Record,
     /// Offset of the record.
     pub offset: u64,
-    /// Bytes of the whole record.
+    /// Bytes of the whole record in the file.
     pub bytes: u64,
     /// The partition of its key.
     pub partition: Partition,
@@ -79,34 +77,29 @@ pub fn dump_on(
     let file = open_to_read(place.file_system, &known.path)?;
     let mut scanner = scanner_of(&file, &known.path, &header, known.len);
     let mut batches = Batches::default();
+    let unpacker = Unpacker::new(&file, &known.path, &header, known.len);
+    let damaged = |offset: u64, bytes: u64, reason: String| {
+        let mut damage = Damage { stretch: known.quarantined(offset, bytes, reason), keys: Vec::new() };
+        let key = apparent_key(&*file, &damage, known.len);
+        damage.keys.extend(key.map(|key| DamagedKey { key: key.into(), certain: false }));
+        Dumped::Damaged(damage)
+    };
     let ended = visit(&mut scanner, bounds, |visited| {
         let dumped = match visited {
-            Visited::Record(offset, record) => {
-                let batch_offset = batches.meet(offset, &record.header);
-                let is_tombstone = record.header.kind == Kind::Tombstone;
-                Dumped::Record(DumpedRecord {
-                    record: Record {
-                        key: Bytes::copy_from_slice(record.key),
-                        version: record.header.version,
-                        expiry_ms: record.header.expiry_ms,
-                        user_flags: record.header.user_flags,
-                        value: (!is_tombstone).then(|| Bytes::copy_from_slice(record.value)),
-                    },
+            Visited::Record(offset, record) => match unpacker.with_plain(offset, record, record_of) {
+                Ok(plain) => Dumped::Record(DumpedRecord {
+                    bound: plain.value.is_none().then(|| bound_of(file_id, record.value)),
+                    record: plain,
                     offset,
                     bytes: record.header.record_len(),
                     partition: partition_of(record.key),
                     era: record.header.era,
-                    bound: is_tombstone.then(|| bound_of(file_id, record.value)),
-                    batch_offset,
-                })
-            }
-            Visited::Bad { offset, bytes, reason } => {
-                let mut damage =
-                    Damage { stretch: known.quarantined(offset, bytes, reason), keys: Vec::new() };
-                let key = apparent_key(&*file, &damage, known.len);
-                damage.keys.extend(key.map(|key| DamagedKey { key: key.into(), certain: false }));
-                Dumped::Damaged(damage)
-            }
+                    batch_offset: batches.meet(offset, &record.header),
+                }),
+                Err(ReadError::Damaged { reason, .. }) => damaged(offset, record.header.record_len(), reason),
+                Err(ReadError::Io(error)) => return Err(error.into()),
+            },
+            Visited::Bad { offset, bytes, reason } => damaged(offset, bytes, reason.to_string()),
         };
         if give(dumped).is_break() { Err(Ended::Early) } else { Ok(()) }
     });

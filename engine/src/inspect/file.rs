@@ -277,7 +277,7 @@ pub(super) fn apparent_key(file: &dyn FileHandle, damage: &Damage, file_len: u64
     let offset = damage.stretch.offset;
     file.read_exact_at(&mut bytes, offset).ok()?;
     let header = Header::decode(&bytes).ok()?;
-    let has_key = matches!(header.kind, Kind::Value | Kind::Tombstone);
+    let has_key = matches!(header.kind, Kind::Value | Kind::Packed | Kind::Tombstone);
     if !has_key || header.record_len() > damage.stretch.bytes.min(file_len.saturating_sub(offset)) {
         return None;
     }

@@ -251,7 +251,7 @@ impl DataFileKind {
         match kind {
             FileKind::Log if is_active => Self::ActiveLog,
             FileKind::Log => Self::Log,
-            FileKind::Merged => Self::Merged,
+            FileKind::Merged | FileKind::Packed { .. } => Self::Merged,
         }
     }
 }

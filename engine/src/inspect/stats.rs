@@ -4,10 +4,9 @@ use std::ops::Range;
 
 use super::file::FileRead;
 use super::place::Place;
-use super::report::{DataFileKind, InspectError, RecordStats};
+use super::report::{InspectError, RecordStats};
 use crate::error::{IoError, OpenError};
 use crate::format::hint::SectionHead;
-use crate::format::{FILE_HEADER_LEN, MARK_LEN};
 use crate::recovery::in_parallel;
 use crate::recovery::load::{Found, blocks_of, collect, newest_of_each_key};
 
@@ -29,8 +28,8 @@ pub(super) fn count(place: &Place<'_>, reads: &[FileRead]) -> Result<Counted, In
     }
     for (figures, read) in figures.iter_mut().zip(reads) {
         figures.batches = read.batches;
-        if read.kind != DataFileKind::Unknown {
-            let frame = (FILE_HEADER_LEN + MARK_LEN) as u64;
+        if let Ok(header) = read.known.usable() {
+            let frame = header.kind.frame_len();
             let kept = figures.live_bytes + figures.newest_tombstone_bytes + frame;
             figures.dead_bytes = figures.bytes.saturating_sub(kept);
         }

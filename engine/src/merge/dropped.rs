@@ -7,7 +7,7 @@
 use super::output::Output;
 use super::space;
 use crate::core::Core;
-use crate::data_file::DataFile;
+use crate::data_file::{DataFile, Unpacker};
 use crate::directory::PastId;
 use crate::error::IoError;
 use crate::format::hint::section_entries;
@@ -37,10 +37,12 @@ impl<'a> Dropped<'a> {
     }
 
     /// Keeps a record, unless its partition was dropped since.
-    pub(super) fn take(&mut self, record: &Parsed<'_>, bound: Option<u64>) {
+    pub(super) fn take(&mut self, unpacker: &Unpacker, offset: u64, record: &Parsed<'_>, bound: Option<u64>) {
         if self.keeps && is_of_present_partition(self.core, record.key, record.header.era) {
-            let copied = self.copy(record, bound);
-            self.note(copied);
+            match unpacker.with_plain(offset, record, |plain| self.copy(plain, bound)) {
+                Ok(copied) => self.note(copied),
+                Err(_) => self.note_damage(),
+            }
         }
     }
 
@@ -92,7 +94,7 @@ impl<'a> Dropped<'a> {
     fn copy(&mut self, record: &Parsed<'_>, bound: Option<u64>) -> Result<(), IoError> {
         let (len, limit) = (record.header.record_len(), space::output_limit(self.core));
         if !self.outputs.last().is_some_and(|output| output.has_room(len, limit)) {
-            self.outputs.push(Output::begin(&self.core.directory, || 0)?);
+            self.outputs.push(Output::begin(&self.core.directory, None, || 0)?);
         }
         if let Some(output) = self.outputs.last_mut() {
             output.push(record, bound, true)?;

@@ -28,12 +28,16 @@
 //!
 //! While a history is kept ([`crate::history`]), a run copies the records that it drops into history files.
 //!
+//! A run may [pack](packing) the live records that it copies. All other copies are unpacked.
+//!
 //! All inputs are removed at once, because one may hold the tombstone of an older record in another.
 
 pub(crate) mod background;
 mod dropped;
 mod hints;
 mod output;
+mod packer;
+mod packing;
 mod replaced;
 mod run;
 mod select;
@@ -45,9 +49,10 @@ use std::sync::atomic::Ordering;
 
 use self::hints::write_hints;
 pub(crate) use self::hints::write_missing_hints;
+use self::packing::Packs;
 use self::run::Run;
 pub(crate) use self::run::remove_files;
-use self::select::{Due, needing_no_hint, select};
+use self::select::{Due, copied_bytes, needing_no_hint, select};
 pub(crate) use self::select::{UNHINTED_BYTES_MAX, dead_bytes};
 use self::space::complete_dead_active;
 pub(crate) use self::space::{fit_file_limit, look_at_space};
@@ -81,6 +86,7 @@ pub(crate) fn do_chores(core: &Core) -> u64 {
     core.names.age();
     core.rounds.age();
     core.files.age_changes();
+    packing::age(core);
     core.history.prune(core.merges.is_space_low());
     expired
 }
@@ -101,7 +107,8 @@ fn merge_while_due(core: &Core, merges: &dyn Fn() -> bool) -> Result<Merged, Mer
     Ok(done)
 }
 
-/// Deletes expired keys, seals the active file and merges every file with dead bytes.
+/// Deletes expired keys, seals the active file and merges every file with dead bytes. Also packs
+/// or unpacks the others.
 pub(crate) fn merge_all(core: &Core) -> Result<Merged, MergeError> {
     core.history.prune(core.merges.is_space_low());
     let mut done = Merged { records_expired: delete_expired(core), ..Merged::default() };
@@ -124,8 +131,11 @@ fn merge_due(core: &Core, due: Due) -> Result<Merged, MergeError> {
     let _running = core.merges.running.lock();
     core.merges.stop.store(false, Ordering::Release);
     let mut done = Merged::default();
+    packing::sample_files(core, due);
     loop {
-        let inputs = select_measured(core, due)?;
+        // The selection and the run must agree, although the option may change between them.
+        let packs = Packs::now(core);
+        let inputs = select_measured(core, due, packs)?;
         // A record that is being restored may be older than a tombstone in the inputs: the run must see
         // it.
         if inputs.is_empty() || !core.merges.restores.wait() {
@@ -133,7 +143,7 @@ fn merge_due(core: &Core, due: Due) -> Result<Merged, MergeError> {
         }
         let bytes_total = inputs.iter().map(|file| file.len()).sum();
         *core.merges.status.lock() = Some(TaskStatus::begun(TaskKind::Merge, bytes_total));
-        let result = run_within_space(core, &inputs);
+        let result = run_within_space(core, &inputs, packs);
         finish_status(core, &result);
         done.add(&result?);
         // Damaged files are not selected again: the next iteration merges the others without them.
@@ -145,10 +155,10 @@ fn merge_due(core: &Core, due: Due) -> Result<Merged, MergeError> {
 
 /// Selects the inputs of a run. If they would not fit whole, it first measures which of their replaced
 /// records must be copied, because a run that finds no room wastes the reserve.
-fn select_measured(core: &Core, due: Due) -> Result<Vec<Arc<DataFile>>, MergeError> {
+fn select_measured(core: &Core, due: Due, packs: Packs) -> Result<Vec<Arc<DataFile>>, MergeError> {
     let mut measured = BTreeSet::new();
     loop {
-        let inputs = select(core, due)?;
+        let inputs = select(core, due, packs)?;
         let bytes: u64 = inputs.iter().map(|file| file.len()).sum();
         if inputs.iter().all(|file| measured.contains(&file.id))
             || !replaced::may_be_needed(core)
@@ -178,12 +188,10 @@ fn finish_status(core: &Core, result: &Result<Merged, MergeError>) {
 }
 
 /// Merges these files. After an attempt that finds no room, later ones copy less, until one succeeds.
-fn run_within_space(core: &Core, inputs: &[Arc<DataFile>]) -> Result<Merged, MergeError> {
-    let figures = inputs.iter().map(|file| core.keydir.figures().of(file.slot));
-    let kept: u64 = figures.map(|figure| figure.live_bytes + figure.tombstone_bytes).sum();
-    let kept = kept + inputs.iter().map(|file| replaced::needed_bytes(core, file)).sum::<u64>();
+fn run_within_space(core: &Core, inputs: &[Arc<DataFile>], packs: Packs) -> Result<Merged, MergeError> {
+    let kept: u64 = inputs.iter().map(|file| copied_bytes(core, file, 0, packs)).sum();
     space::make_room(core, kept)?;
-    let result = Run::new(core, inputs).run();
+    let result = Run::new(core, inputs, packs).run();
     match &result {
         Ok(_) => core.merges.copied_max.store(u64::MAX, Ordering::Relaxed),
         // With nothing to copy, the next attempt needs no room, and takes the files that have become dead

@@ -2,15 +2,15 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::data_file::{DataFile, FileTable};
 use crate::directory::{Directory, PastId};
 use crate::error::IoError;
 use crate::file_system::FileHandle;
 use crate::file_system::passing::evict;
-use crate::format::{
-    FILE_HEADER_LEN, FileHeader, FileKind, Header, Kind, MARK_LEN, Parsed, encode_mark, encode_record,
-};
+use crate::format::packed::encode_dictionary;
+use crate::format::{FileHeader, FileKind, Header, Kind, MARK_LEN, Parsed, encode_mark, encode_record};
 use crate::log::{random_salt, too_many_files};
 
 /// Bytes buffered before they are written.
@@ -31,24 +31,46 @@ pub(super) struct Output {
     cold_bytes: u64,
     /// Written stretches of mostly such bytes, which the page cache still has.
     cold: Vec<Range<u64>>,
+    /// The record with the dictionary; empty if the file is not packed.
+    dictionary: Vec<u8>,
+    saved_bytes: u64,
 }
 
 impl Output {
     /// Begins an output. `settled_below` returns the lowest file that holds anything unpublished; it is
     /// called after the output's id was allocated.
-    pub(super) fn begin(directory: &Directory, settled_below: impl FnOnce() -> u64) -> Result<Self, IoError> {
-        let header = FileHeader { kind: FileKind::Merged, id: directory.allocate_id()?, salt: random_salt() };
+    /// With a dictionary it takes packed records too.
+    pub(super) fn begin(
+        directory: &Directory,
+        dictionary: Option<&[u8]>,
+        settled_below: impl FnOnce() -> u64,
+    ) -> Result<Self, IoError> {
+        let kind =
+            dictionary.map_or(FileKind::Merged, |it| FileKind::Packed { dictionary_len: it.len() as u32 });
+        let header = FileHeader { kind, id: directory.allocate_id()?, salt: random_salt() };
         let reach = settled_below().min(header.id);
         let handle = directory.create_temporary(&directory.data_path(header.id))?;
-        let buffer = header.encode().to_vec();
-        Ok(Self { header, handle, written: 0, buffer, reach, bound: 0, cold_bytes: 0, cold: Vec::new() })
+        let dictionary = dictionary.map(|it| encode_dictionary(&header, it)).unwrap_or_default();
+        let buffer = [&header.encode()[..], &dictionary].concat();
+        Ok(Self {
+            header,
+            handle,
+            written: 0,
+            buffer,
+            reach,
+            bound: 0,
+            cold_bytes: 0,
+            cold: Vec::new(),
+            dictionary,
+            saved_bytes: 0,
+        })
     }
 
     /// Returns whether a record of this length fits into a file of at most `max_file_size`. A single record
     /// always fits.
     pub(super) fn has_room(&self, len: u64, max_file_size: u64) -> bool {
-        let end = self.written + self.buffer.len() as u64;
-        end == FILE_HEADER_LEN as u64 || end + len + MARK_LEN as u64 <= max_file_size
+        let end = self.written + (self.buffer.len() + self.dictionary.len() + MARK_LEN) as u64;
+        end == self.header.kind.frame_len() || end + len <= max_file_size
     }
 
     /// Appends a copy of the record outside any batch; `bound` is that of a tombstone. The copies of cold
@@ -60,6 +82,8 @@ impl Output {
         is_cold: bool,
     ) -> Result<(), IoError> {
         self.cold_bytes += if is_cold { record.header.record_len() } else { 0 };
+        debug_assert!(record.header.kind != Kind::Packed || self.header.kind.is_packed());
+        self.saved_bytes += u64::from(record.saved_bytes());
         let header = Header { flags: 0, ..record.header };
         debug_assert_eq!(bound.is_some(), header.kind == Kind::Tombstone);
         self.bound = self.bound.max(bound.unwrap_or(0));
@@ -106,6 +130,7 @@ impl Output {
             Ok(file) => {
                 file.lower_reach(self.reach);
                 file.raise_bound(self.bound);
+                file.saved_bytes.store(self.saved_bytes, Ordering::Relaxed);
                 Ok((file, self.handle))
             }
             Err(error) => {
@@ -143,6 +168,7 @@ impl Output {
             let path = path.clone();
             move |e| IoError::new(action, path, e)
         };
+        self.buffer.append(&mut self.dictionary);
         self.flush()?;
         self.handle.sync_data().map_err(failed("sync"))?;
         self.evict_cold();

@@ -12,8 +12,8 @@ use super::output::Output;
 use super::run::visit_prefetched;
 use super::space;
 use crate::core::Core;
-use crate::data_file::{DataFile, open_to_read};
-use crate::error::{IoError, MergeError};
+use crate::data_file::{DataFile, Unpacker, open_to_read};
+use crate::error::{IoError, MergeError, ReadError};
 use crate::format::hint::{HintEntry, section_entries};
 use crate::format::{Kind, Parsed, bound_of};
 use crate::hints::hint_file::{HintSource, Visited, entry_of};
@@ -36,6 +36,8 @@ struct NeededRecord<'a> {
     file: &'a DataFile,
     offset: u32,
     len: u32,
+    /// Bytes of its copy, which is not packed.
+    plain_len: u32,
     partition: Partition,
     versions: ReplacedRecord,
     /// The newest state that may have it.
@@ -157,8 +159,9 @@ impl<'a> ReplacedRecords<'a> {
         let successor_max = newest.min(file.kept.lock().successor_max(partition));
         let versions = ReplacedRecord { version, successor_max, newest };
         let Some(state) = states.needing(versions) else { return Ok(()) };
+        let HintEntry { offset, len, .. } = *entry;
         let mut record =
-            NeededRecord { file, offset: entry.offset, len: entry.len, partition, versions, state };
+            NeededRecord { file, offset, len, plain_len: entry.plain_len(), partition, versions, state };
         let known = self.needed.entry((partition, position, states.first_from(version))).or_insert(record);
         if known.versions.version < version {
             // The newest record of a hot key is never confirmed, but the one of the first look soon is.
@@ -226,12 +229,12 @@ impl<'a> ReplacedRecords<'a> {
         }
         let records = self.take_needed();
         // The selection of the inputs may not have known these records.
-        space::make_room(self.core, records.iter().map(|record| u64::from(record.len)).sum())?;
+        space::make_room(self.core, records.iter().map(|record| u64::from(record.plain_len)).sum())?;
         let mut left = &records[..];
         while !left.is_empty() {
             // The tombstones of these keys must wait for the copies, as they did for the inputs.
             let reach = left.iter().map(|it| it.file.reach()).fold(self.core.log.settled_below(), u64::min);
-            let mut output = Output::begin(&self.core.directory, || reach)?;
+            let mut output = Output::begin(&self.core.directory, None, || reach)?;
             let copied = match self.fill(&mut output, &mut left) {
                 Ok(copied) => copied,
                 Err(error) => {
@@ -259,10 +262,11 @@ impl<'a> ReplacedRecords<'a> {
         for of_file in left.chunk_by(|one, other| one.file.id == other.file.id) {
             let file = of_file[0].file;
             let handle = open_to_read(&**self.core.directory.file_system(), &file.path)?;
+            let unpacker = Unpacker::new(&handle, &file.path, &file.header(), file.len());
             let mut start = 0;
             stretch.clear();
             for (place, needed) in of_file.iter().enumerate() {
-                if !output.has_room(needed.len.into(), space::output_limit(self.core)) {
+                if !output.has_room(needed.plain_len.into(), space::output_limit(self.core)) {
                     return Ok(copied);
                 }
                 *left = &left[1..];
@@ -280,7 +284,11 @@ impl<'a> ReplacedRecords<'a> {
                 // Nothing can restore a damaged record that was replaced, so it does not stop the merge.
                 let Ok(record) = Parsed::parse(bytes, file.salt) else { continue };
                 let bound = (record.header.kind == Kind::Tombstone).then(|| bound_of(file.id, record.value));
-                output.push(&record, bound, true)?;
+                match unpacker.with_plain(needed.offset.into(), &record, |it| output.push(it, bound, true)) {
+                    Ok(pushed) => pushed?,
+                    Err(ReadError::Io(error)) => return Err(error),
+                    Err(ReadError::Damaged { .. }) => continue,
+                }
                 copied.push(*needed);
             }
         }
@@ -290,12 +298,12 @@ impl<'a> ReplacedRecords<'a> {
     /// Sums records by their states. The unconfirmed states of a partition count as one.
     fn shares_of(&self, records: &[NeededRecord<'_>]) -> Vec<KeptBytes> {
         let mut shares = BTreeMap::new();
-        for &NeededRecord { partition, state, len, .. } in records {
+        for &NeededRecord { partition, state, plain_len, .. } in records {
             let confirmed = self.states[usize::from(partition)].confirmed;
             let empty = KeptBytes { partition, state, bytes: 0 };
             let share = shares.entry((partition, state.min(confirmed))).or_insert(empty);
             share.state = share.state.max(state);
-            share.bytes += u64::from(len);
+            share.bytes += u64::from(plain_len);
         }
         shares.into_values().collect()
     }

@@ -6,13 +6,15 @@ use std::sync::atomic::Ordering;
 use super::dropped::Dropped;
 use super::hints::write_hints_for_lookups;
 use super::output::Output;
+use super::packer::{Packed, Packer};
+use super::packing::Packs;
 use super::replaced::ReplacedRecords;
 use super::select::reach_of_others;
 use super::space;
 use crate::core::Core;
 use crate::data_file::file_scan::{Bounds, End};
-use crate::data_file::{DataFile, FileSlot, Location, open_to_read};
-use crate::error::MergeError;
+use crate::data_file::{DataFile, FileSlot, Location, Packing, Unpacker, open_to_read};
+use crate::error::{MergeError, ReadError};
 use crate::file_system::FileHandle;
 use crate::format::{ERAS_REMOVED_MAX, Kind, Parsed, bound_of};
 use crate::hints::hint_file::{Visited, entry_of, scanner_of, visit_next};
@@ -35,6 +37,9 @@ pub(super) struct Run<'a> {
     /// The version up to which each partition is clean, as at the beginning of the run; by partition.
     clean: Vec<Version>,
     output: Option<Output>,
+    /// Whether the run may pack. It has a packer only if its sample shows a gain.
+    may_pack: bool,
+    packer: Option<Packer>,
     dropped: Dropped<'a>,
     replaced: ReplacedRecords<'a>,
     merged: Merged,
@@ -45,7 +50,7 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(core: &'a Core, inputs: &'a [Arc<DataFile>]) -> Self {
+    pub(super) fn new(core: &'a Core, inputs: &'a [Arc<DataFile>], packs: Packs) -> Self {
         let clean_up_to = |partition| core.merges.clean_up_to(core.replicated, partition);
         Self {
             core,
@@ -53,6 +58,8 @@ impl<'a> Run<'a> {
             reach: reach_of_others(core, inputs),
             clean: all_partitions().map(clean_up_to).collect(),
             output: None,
+            may_pack: inputs.iter().any(|file| packs.covers(file)),
+            packer: None,
             dropped: Dropped::new(core),
             replaced: ReplacedRecords::new(core),
             merged: Merged::default(),
@@ -100,6 +107,7 @@ impl<'a> Run<'a> {
     /// Copies the live records of all inputs.
     fn copy(&mut self) -> Result<(), MergeError> {
         let inputs = self.inputs;
+        self.packer = self.may_pack.then(|| Packer::train(self.core, inputs)).flatten();
         for input in inputs {
             self.replaced.judge();
             if let Some(records) = space::records_of_dead(self.core, input)
@@ -110,6 +118,7 @@ impl<'a> Run<'a> {
                 continue;
             }
             let handle = open_to_read(&**self.core.directory.file_system(), &input.path)?;
+            let unpacker = Unpacker::new(&handle, &input.path, &input.header(), input.len());
             let mut records = 0;
             let mut seen = 0;
             let end = visit_prefetched(self.core, input, &handle, |visited, is_cold| match visited {
@@ -119,7 +128,7 @@ impl<'a> Run<'a> {
                         self.pace(offset - seen)?;
                         seen = offset;
                     }
-                    self.take(input, offset, record, is_cold)
+                    self.take(input, &unpacker, offset, record, is_cold)
                 }
                 Visited::Bad { offset, bytes, reason } => {
                     // More of it may have been damaged since it was healed.
@@ -165,6 +174,7 @@ impl<'a> Run<'a> {
     fn take(
         &mut self,
         input: &'a DataFile,
+        unpacker: &Unpacker,
         offset: u64,
         record: &Parsed<'_>,
         is_cold: bool,
@@ -180,16 +190,32 @@ impl<'a> Run<'a> {
             self.replaced.note(input, &entry_of(input.id, offset, record), &mut self.merged)?;
         }
         if is_dead || self.is_dropped(partition, record.header.version, bound) {
-            self.dropped.take(record, bound);
+            self.dropped.take(unpacker, offset, record, bound);
             return Ok(());
         }
+        match unpacker.with_plain(offset, record, |plain| self.copy_live(plain, bound, is_cold)) {
+            Ok(copied) => copied,
+            Err(ReadError::Io(error)) => Err(error.into()),
+            Err(ReadError::Damaged { offset, reason, .. }) => {
+                input.flag_damaged(offset, &reason);
+                Ok(())
+            }
+        }
+    }
+
+    /// Appends a record that is not packed to the output, and packs it if that pays.
+    fn copy_live(&mut self, plain: &Parsed<'_>, bound: Option<u64>, is_cold: bool) -> Result<(), MergeError> {
+        let packed = self.packer.as_mut().and_then(|packer| packer.pack(plain));
+        let record = &packed.as_ref().map_or(*plain, Packed::as_parsed);
         let len = record.header.record_len();
         if self.output.as_ref().is_some_and(|output| !output.has_room(len, space::output_limit(self.core))) {
             self.complete_output()?;
         }
+        let dictionary = self.packer.as_ref().map(|packer| &packer.dictionary[..]);
         let output = match &mut self.output {
             Some(output) => output,
-            none => none.insert(Output::begin(&self.core.directory, || self.core.log.settled_below())?),
+            none => none
+                .insert(Output::begin(&self.core.directory, dictionary, || self.core.log.settled_below())?),
         };
         output.push(record, bound, is_cold)?;
         self.merged.records_copied += 1;
@@ -209,6 +235,9 @@ impl<'a> Run<'a> {
         let Some(output) = self.output.take() else { return Ok(()) };
         let core = self.core;
         let (file, handle) = output.complete(&core.directory, &core.files)?;
+        if self.may_pack {
+            *file.packing.lock() = Packing::Settled;
+        }
         self.merged.outputs += 1;
         // Counts written bytes until the end of the run, which subtracts them from the freed ones.
         self.merged.bytes_freed += file.len();
@@ -293,7 +322,7 @@ pub(super) fn visit_prefetched(
 }
 
 fn entry_at(file: &DataFile, offset: u64, record: &Parsed<'_>) -> Entry {
-    let at = Location { file: file.slot, offset: offset as u32, len: record.header.record_len() as u32 };
+    let at = Location { file: file.slot, offset: offset as u32, len: record.plain_len() as u32 };
     let is_tombstone = record.header.kind == Kind::Tombstone;
     Entry::new(position_of(record.key), record.header.version, at, is_tombstone)
         .with_expiry(record.header.expiry_ms != 0)

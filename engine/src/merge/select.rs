@@ -5,12 +5,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::packing::Packs;
 use super::replaced::needed_bytes;
 use super::space::{self, LOW_TRIGGER};
 use crate::core::Core;
 use crate::data_file::{DataFile, FileSlot};
 use crate::error::MergeError;
-use crate::format::{FILE_HEADER_LEN, FileKind, MARK_LEN};
+use crate::format::FileKind;
 use crate::slots::all_partitions;
 
 /// Limit of the files that one run merges.
@@ -30,12 +31,15 @@ const ROOMY_UP_TO: u64 = 50;
 /// Bytes of old files that are worth copying for each byte of the tombstones that wait for them.
 const COPIED_PER_TOMBSTONE_BYTE: u64 = 20;
 
+/// Files that are only packed or unpacked may take one part in this many of the room.
+const OPTIONAL_ROOM_SHARE: u64 = 2;
+
 /// Which files are due.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Due {
     /// The files that meet the options' triggers.
     ByTriggers,
-    /// All files with dead bytes: log files with ids below `below`, merged files with ids up to `up_to`.
+    /// All files with dead bytes, or to be packed or unpacked: log files with ids below `below`, merged files with ids up to `up_to`.
     AnyDead { below: u64, up_to: u64 },
 }
 
@@ -47,6 +51,8 @@ struct Candidate {
     dead: u64,
     /// Whether it is due whatever its dead bytes: it is healed, or tombstones wait for it.
     is_awaited: bool,
+    /// Whether it is due only to be packed or unpacked.
+    is_optional: bool,
 }
 
 impl Candidate {
@@ -64,8 +70,18 @@ pub(super) fn reach_of_others(core: &Core, inputs: &[Arc<DataFile>]) -> u64 {
 }
 
 /// Returns the inputs of the next run, sorted by id; empty if nothing is due.
-pub(super) fn select(core: &Core, due: Due) -> Result<Vec<Arc<DataFile>>, MergeError> {
-    let mut due_files = due_files(core, due);
+pub(super) fn select(core: &Core, due: Due, packs: Packs) -> Result<Vec<Arc<DataFile>>, MergeError> {
+    let mut due_files = due_files(core, due, packs);
+    if due_files.iter().any(|candidate| candidate.is_optional) {
+        // Such a file must neither fill the disk, nor fail a merge for lack of room.
+        let room = space::room_to_copy(core, core.space()?) / OPTIONAL_ROOM_SHARE;
+        let mut kept = 0;
+        due_files.retain(|candidate| {
+            let fits = !candidate.is_optional || kept + candidate.kept <= room;
+            kept += if fits && candidate.is_optional { candidate.kept } else { 0 };
+            fits
+        });
+    }
     if due_files.is_empty() {
         return Ok(Vec::new());
     }
@@ -118,13 +134,19 @@ fn prefer_oldest_awaited(due_files: &mut [Candidate]) {
 
 /// Returns the bytes that a merge of a file frees, if it drops `dropped` bytes of tombstones.
 pub(crate) fn dead_bytes(core: &Core, file: &DataFile, dropped: u64) -> u64 {
-    let frame = (FILE_HEADER_LEN + MARK_LEN) as u64;
-    file.len().saturating_sub(kept_bytes(core, file, dropped) + frame)
+    let kept = file.stored_share(newest_bytes(core, file, dropped) + needed_bytes(core, file));
+    file.len().saturating_sub(kept + file.kind.frame_len())
 }
 
-fn kept_bytes(core: &Core, file: &DataFile, dropped: u64) -> u64 {
+/// Returns the bytes that a merge of a file writes, if it drops `dropped` bytes of tombstones.
+pub(super) fn copied_bytes(core: &Core, file: &DataFile, dropped: u64, packs: Packs) -> u64 {
+    let newest = newest_bytes(core, file, dropped);
+    needed_bytes(core, file) + if packs.covers(file) { file.stored_share(newest) } else { newest }
+}
+
+fn newest_bytes(core: &Core, file: &DataFile, dropped: u64) -> u64 {
     let figures = core.keydir.figures().of(file.slot);
-    figures.live_bytes + figures.tombstone_bytes.saturating_sub(dropped) + needed_bytes(core, file)
+    figures.live_bytes + figures.tombstone_bytes.saturating_sub(dropped)
 }
 
 /// Returns the ids of files whose hints a merge would remove at once.
@@ -138,15 +160,16 @@ pub(super) fn needing_no_hint(core: &Core) -> Vec<u64> {
         bytes += file.len();
         bytes <= UNHINTED_BYTES_MAX
     };
-    let due = due_files(core, Due::ByTriggers).into_iter().map(|candidate| candidate.file);
+    let due =
+        due_files(core, Due::ByTriggers, Packs::PackedFiles).into_iter().map(|candidate| candidate.file);
     due.filter(|file| file.lacks_hint()).take_while(is_within_limit).map(|file| file.id).collect()
 }
 
-fn is_free(file: &&Arc<DataFile>) -> bool {
+pub(super) fn is_free(file: &&Arc<DataFile>) -> bool {
     !file.is_active() && !file.is_pinned() && !file.is_damaged()
 }
 
-fn due_files(core: &Core, due: Due) -> Vec<Candidate> {
+fn due_files(core: &Core, due: Due, packs: Packs) -> Vec<Candidate> {
     if !core.merges.kept_states.is_known() {
         return Vec::new();
     }
@@ -154,22 +177,27 @@ fn due_files(core: &Core, due: Due) -> Vec<Candidate> {
     let (collectable, waiting) = clean_tombstone_bytes(core, &files);
     let candidate = |file: &Arc<DataFile>| {
         let dropped = collectable.get(&file.slot).copied().unwrap_or(0);
-        let kept = kept_bytes(core, file, dropped);
+        let kept = copied_bytes(core, file, dropped, packs);
         let dead = dead_bytes(core, file, dropped);
-        Candidate { file: file.clone(), kept, dead, is_awaited: file.is_healed() }
+        Candidate { file: file.clone(), kept, dead, is_awaited: file.is_healed(), is_optional: false }
     };
-    let all: Vec<Candidate> = files.iter().filter(is_free).map(candidate).collect();
-    match due {
-        Due::AnyDead { below, up_to } => all
-            .into_iter()
-            .filter(|candidate| {
-                let file = &candidate.file;
-                let limit = if file.kind == FileKind::Log { below } else { up_to + 1 };
-                candidate.dead > 0 && file.id < limit
-            })
-            .collect(),
+    let is_meant = |file: &&Arc<DataFile>| match due {
+        Due::AnyDead { below, up_to } => file.id < if file.kind == FileKind::Log { below } else { up_to + 1 },
+        Due::ByTriggers => true,
+    };
+    let free = files.iter().filter(is_free).filter(is_meant);
+    let all: Vec<Candidate> = free.clone().map(candidate).collect();
+    let mut due_files: Vec<Candidate> = match due {
+        // A healed file has no dead bytes if only a copy of its dictionary was damaged.
+        Due::AnyDead { .. } => all.into_iter().filter(|it| it.dead > 0 || it.is_awaited).collect(),
         Due::ByTriggers => triggered(core, all, reach_in_the_way(core, &files, &waiting)),
+    };
+    for file in free.filter(|file| packs.rewrites(file, due)) {
+        if !due_files.iter().any(|other| other.file.id == file.id) {
+            due_files.push(Candidate { is_optional: true, ..candidate(file) });
+        }
     }
+    due_files
 }
 
 /// Returns the reach up to which files are due because so many tombstones wait for them. Their outputs have

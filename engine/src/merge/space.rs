@@ -90,9 +90,11 @@ pub(super) fn is_roomy(core: &Core) -> bool {
 /// Returns the bytes of all data files, and those of their live records and tombstones.
 fn bytes_and_kept(core: &Core) -> (u64, u64) {
     let files = core.files.all();
-    let figures = files.iter().map(|file| core.keydir.figures().of(file.slot));
-    let kept: u64 = figures.map(|figure| figure.live_bytes + figure.tombstone_bytes).sum();
-    (files.iter().map(|file| file.len()).sum(), kept)
+    let kept = |file: &Arc<DataFile>| {
+        let figure = core.keydir.figures().of(file.slot);
+        file.stored_share(figure.live_bytes + figure.tombstone_bytes)
+    };
+    (files.iter().map(|file| file.len()).sum(), files.iter().map(kept).sum())
 }
 
 /// Completes the active file, so that it can be merged, if it is larger than files should be now, the store

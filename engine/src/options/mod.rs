@@ -1,6 +1,7 @@
 //! Options that an owner can set, each with its unit, default and bounds.
 
 pub(crate) mod budget;
+mod compression;
 pub(crate) mod failure;
 
 use std::fmt;
@@ -8,6 +9,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 pub use self::budget::Budget;
+pub use self::compression::{BadCompression, Compression};
 pub use self::failure::OnFailure;
 
 /// The moment at which an append is acknowledged.
@@ -139,6 +141,9 @@ pub struct Options {
     pub merge_small_file: u64,
     /// The times at which merges may run. Default [`MergeWindow::Always`].
     pub merge_window: MergeWindow,
+    /// The condition on which merges compress values. Default [`Compression::Auto`]. A replicated store also
+    /// needs [`Store::allow_compression`](crate::replicated::Store::allow_compression).
+    pub compression: Compression,
     /// Free bytes of the file system below which space is low. Merges then run outside their window and above
     /// their budget. Besides the due files, they take every file of which a twentieth is dead. Files that
     /// free the most space for the least copying are merged first. Space stays low until a quarter more than
@@ -278,6 +283,7 @@ impl Options {
             merge_trigger_bytes: 128 * MIB,
             merge_small_file: 8 * MIB,
             merge_window: MergeWindow::Always,
+            compression: Compression::Auto,
             low_free_bytes: 1024 * MIB,
             reserve_bytes: 16 * MIB,
             budget: Budget::default(),

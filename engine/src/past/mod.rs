@@ -107,7 +107,7 @@ fn places_of(core: &Core, key: &[u8]) -> Result<BTreeMap<Version, (KeyVersion, P
         let found = KeyVersion {
             version: entry.version,
             written_ms: entry.written_ms,
-            bytes: entry.len.into(),
+            bytes: entry.plain_len().into(),
             is_deletion: entry.bound.is_some(),
         };
         let (known, _) = versions.entry(entry.version).or_insert((found, place));

@@ -10,16 +10,14 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::core::Core;
 use crate::data_file::file_scan::Bounds;
-use crate::data_file::open_to_read;
+use crate::data_file::{Unpacker, open_to_read, record_of};
 use crate::error::{IoError, ReadError};
 use crate::file_system::{FileHandle, passing};
 use crate::format::hint::{HintEntry, section_entries};
 use crate::format::standing::Standing;
-use crate::format::{Bad, Era, FILE_HEADER_LEN, FileHeader, Kind, Parsed};
+use crate::format::{Bad, Era, FILE_HEADER_LEN, FileHeader, Parsed};
 use crate::hints::active_hints::HINTED_BYTES_MAX;
 use crate::hints::hint_file::{HintSource, Visited, entry_of, scanner_of, visit};
 use crate::keydir::position_of;
@@ -48,6 +46,8 @@ pub(crate) struct Place {
     source: Arc<Source>,
     pub(super) offset: u32,
     pub(super) len: u32,
+    /// Bytes of the record when it is not packed.
+    pub(super) plain_len: u32,
     /// Whether its hint says that it is a head.
     pub(super) is_head: bool,
 }
@@ -136,7 +136,8 @@ impl<'a> Sources<'a> {
                 if let Some(standing) = Standing::of(entry.era, era) {
                     let HintEntry { offset, len, .. } = *entry;
                     let is_head = entry.user_flags & crate::HEAD != 0;
-                    show(Place { source: Arc::clone(source), offset, len, is_head }, entry, standing);
+                    let (source, plain_len) = (Arc::clone(source), entry.plain_len());
+                    show(Place { source, offset, len, plain_len, is_head }, entry, standing);
                 }
             };
             if let Some(mut rest) = source.section.as_deref() {
@@ -223,21 +224,18 @@ impl Place {
     pub(crate) fn read(&self, core: &Core) -> Result<Record, ReadError> {
         let (Source { path, header, .. }, offset, len) = (&*self.source, self.offset, self.len);
         let mut bytes = vec![0; len as usize];
-        self.open(core)?
-            .read_exact_at(&mut bytes, offset.into())
-            .map_err(|e| IoError::new("read", path, e))?;
+        let file = self.open(core)?;
+        file.read_exact_at(&mut bytes, offset.into()).map_err(|e| IoError::new("read", path, e))?;
         let parsed = Parsed::parse(&bytes, header.salt);
-        Ok(record_of(&parsed.map_err(|bad| damaged(path.clone(), offset.into(), bad))?))
+        let parsed = parsed.map_err(|bad| damaged(path.clone(), offset.into(), bad))?;
+        self.unpacker(core, &file).with_plain(offset.into(), &parsed, record_of)
     }
-}
 
-pub(super) fn record_of(Parsed { header, key, value }: &Parsed<'_>) -> Record {
-    Record {
-        key: Bytes::copy_from_slice(key),
-        version: header.version,
-        expiry_ms: header.expiry_ms,
-        user_flags: header.user_flags,
-        value: (header.kind == Kind::Value).then(|| Bytes::copy_from_slice(value)),
+    /// Returns the unpacker of its open file: if possible one that has read the dictionary before.
+    pub(super) fn unpacker(&self, core: &Core, file: &Arc<dyn FileHandle>) -> Arc<Unpacker> {
+        let Source { path, header, len, .. } = &*self.source;
+        let shared = header.kind.is_packed().then(|| core.files.unpacker_of(header)).flatten();
+        shared.unwrap_or_else(|| Arc::new(Unpacker::new(file, path, header, *len)))
     }
 }
 

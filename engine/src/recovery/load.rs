@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::{Source, THREADS, in_parallel};
 use crate::data_file::{DataFile, Location};
@@ -57,6 +58,8 @@ pub(super) fn load(
     sources: &[Source],
     max_file_size: u64,
 ) -> Result<Result<u64, BTreeSet<usize>>, OpenError> {
+    // An attempt that met a bad hint may have counted already.
+    sources.iter().for_each(|source| source.file.saved_bytes.store(0, Ordering::Relaxed));
     let bytes: u64 = sources.iter().map(|source| source.hint.bytes()).sum();
     let pass_bytes = PASS_BYTES.max(max_file_size / PASS_FILE_PARTS).max(bytes / (2 * PASSES_MAX));
     let passes_of = |partition: usize| {
@@ -178,6 +181,10 @@ fn load_partition(
         let collected = collect(&source.hint, head, bytes, index, &mut found);
         let bounds = found.iter().skip(before).filter_map(|found| found.entry.bound);
         source.file.raise_bound(bounds.max().unwrap_or(0));
+        if source.file.kind.is_packed() {
+            let saved = found.iter().skip(before).map(|found| u64::from(found.entry.saved_bytes));
+            source.file.saved_bytes.fetch_add(saved.sum(), Ordering::Relaxed);
+        }
         if let Err(reason) = collected {
             let file = source.file.path.display();
             match reason {
@@ -256,8 +263,8 @@ fn id_of(sources: &[Source], found: &Found<'_>) -> u64 {
 }
 
 fn keydir_entry(sources: &[Source], found: &Found<'_>) -> Option<Entry> {
-    let HintEntry { version, offset, len, bound, expires, .. } = found.entry;
-    let at = Location { file: file_of(sources, found)?.slot, offset, len };
+    let HintEntry { version, offset, bound, expires, .. } = found.entry;
+    let at = Location { file: file_of(sources, found)?.slot, offset, len: found.entry.plain_len() };
     let entry = Entry::new(found.position, version, at, bound.is_some()).with_expiry(expires);
     Some(entry.with_fingerprint(Fingerprint::of(found.entry.key)))
 }

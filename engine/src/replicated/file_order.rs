@@ -4,15 +4,14 @@
 //! is not complete. It misses records that are published or moved after its begin, and it passes over what it
 //! cannot read. Its caller finds the missing ones by a comparison, and reads them by position.
 
+use std::cell::Cell;
 use std::sync::Arc;
-
-use bytes::Bytes;
 
 use crate::core::Core;
 use crate::data_file::file_scan::{Bounds, Scanner};
-use crate::data_file::{DataFile, open_to_read};
+use crate::data_file::{DataFile, Unpacker, open_to_read, record_of};
 use crate::error::IoError;
-use crate::format::{Kind, Parsed};
+use crate::format::Parsed;
 use crate::hints::hint_file::{Visited, scanner_of, visit_next};
 use crate::keydir::file_stats::LiveBytes;
 use crate::keydir::position_of;
@@ -25,8 +24,10 @@ use crate::slots::{Partition, partition_of};
 pub struct FileWalk {
     /// The files that were not opened yet, with their lengths at the begin of the walk.
     files: std::vec::IntoIter<(Arc<DataFile>, u64)>,
-    open: Option<(Arc<DataFile>, Scanner)>,
+    open: Option<OpenFile>,
 }
+
+type OpenFile = (Arc<DataFile>, Scanner, Unpacker);
 
 /// Identity of a record within a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,49 +69,55 @@ impl Store {
         wants: impl Fn(RecordId) -> bool,
     ) -> Option<Walked> {
         let core: &Core = &self.0;
-        let open = walk.open.take().filter(|(file, _)| has_present_records(core, file));
-        let (file, mut scanner) = open.or_else(|| walk.open_next(core))?;
+        let open = walk.open.take().filter(|(file, ..)| has_present_records(core, file));
+        let (file, mut scanner, unpacker) = open.or_else(|| walk.open_next(core))?;
         let from = scanner.offset();
         let mut records = Vec::new();
+        // Unpacked bytes count too, because they take the memory.
+        let end = Cell::new(from.saturating_add(bytes_min.max(1)));
         let mut take = |visited: Visited<'_>| {
             if let Visited::Record(offset, record) = visited {
                 let id = id_of(record);
-                if wants(id) && is_present(core, id, &file, offset) {
-                    records.push((id, owned(record), record.header.written_ms));
+                if wants(id)
+                    && is_present(core, id, &file, offset)
+                    && let Ok(plain) = unpacker.with_plain(offset, record, record_of)
+                {
+                    records.push((id, plain, record.header.written_ms));
+                    end.update(|end| end.saturating_sub(record.saved_bytes().into()));
                 }
             }
             Ok(())
         };
-        let continues = read_on(core, &mut scanner, bytes_min, &mut take).unwrap_or_else(|error| {
+        let continues = read_on(core, &mut scanner, &end, &mut take).unwrap_or_else(|error| {
             tracing::debug!(%error, "a walk passes over the rest of a data file");
             false
         });
         let bytes = scanner.offset() - from;
-        walk.open = continues.then_some((file, scanner));
+        walk.open = continues.then_some((file, scanner, unpacker));
         Some(Walked { records, bytes })
     }
 }
 
 impl FileWalk {
-    fn open_next(&mut self, core: &Core) -> Option<(Arc<DataFile>, Scanner)> {
+    fn open_next(&mut self, core: &Core) -> Option<OpenFile> {
         self.files.by_ref().filter(|(file, _)| has_present_records(core, file)).find_map(|(file, len)| {
             let handle = open_to_read(&**core.directory.file_system(), &file.path).ok()?;
             let scanner = scanner_of(&handle, &file.path, &file.header(), len).in_passing();
-            Some((file, scanner))
+            let unpacker = Unpacker::new(&handle, &file.path, &file.header(), len);
+            Some((file, scanner, unpacker))
         })
     }
 }
 
-/// Visits the next `bytes_min` bytes of a file. Returns whether the file has more.
+/// Visits a file up to an offset, which may fall meanwhile. Returns whether the file has more.
 fn read_on(
     core: &Core,
     scanner: &mut Scanner,
-    bytes_min: u64,
+    end: &Cell<u64>,
     visit: &mut impl FnMut(Visited<'_>) -> Result<(), IoError>,
 ) -> Result<bool, IoError> {
-    let end = scanner.offset().saturating_add(bytes_min.max(1));
     let mut prefetched_to = 0;
-    while scanner.offset() < end {
+    while scanner.offset() < end.get() {
         if scanner.offset() >= prefetched_to {
             let (keys, after) = scanner.peek_keys();
             core.keydir.prefetch_entries(keys.iter().map(|key| (partition_of(key), position_of(key))));
@@ -141,19 +148,11 @@ fn id_of(record: &Parsed<'_>) -> RecordId {
     RecordId { partition: partition_of(record.key), position: position_of(record.key), version }
 }
 
-fn owned(record: &Parsed<'_>) -> Record {
-    Record {
-        key: Bytes::copy_from_slice(record.key),
-        version: record.header.version,
-        expiry_ms: record.header.expiry_ms,
-        user_flags: record.header.user_flags,
-        value: (record.header.kind == Kind::Value).then(|| Bytes::copy_from_slice(record.value)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::FileExt;
+
+    use bytes::Bytes;
 
     use super::*;
     use crate::options::Options;

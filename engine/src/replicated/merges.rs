@@ -8,8 +8,8 @@ impl Store {
         &self.0.options.budget
     }
 
-    /// Takes `merge_trigger`, `merge_trigger_bytes`, `merge_small_file` and `merge_window` of these options,
-    /// and no other. They apply from the next run of a merge on.
+    /// Takes `merge_trigger`, `merge_trigger_bytes`, `merge_small_file`, `merge_window` and `compression` of
+    /// these options, and no other. They apply from the next run of a merge on.
     ///
     /// # Errors
     /// The problems that [`Options::validate`] finds; nothing was changed.
@@ -36,6 +36,12 @@ impl Store {
     /// that deletes ever new keys needs this: one old file keeps all later tombstones.
     pub fn set_frees_tombstones(&self, frees: bool) {
         self.0.merges.frees_tombstones.store(frees, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Lets merges follow [`Options::compression`] from now on. Releases up to 0.5.0 cannot open a store with
+    /// compressed values, so its owner calls this once it cannot return to them.
+    pub fn allow_compression(&self) {
+        self.0.merges.may_pack.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Lets merges drop tombstones as early as they can.

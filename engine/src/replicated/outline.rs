@@ -38,7 +38,7 @@ impl Store {
         let Ok(Header { kind, key_len, version, expiry_ms, user_flags, .. }) = Header::decode(&bytes) else {
             return Outline::Unknown;
         };
-        let agrees = kind == Kind::Value
+        let agrees = matches!(kind, Kind::Value | Kind::Packed)
             && user_flags & crate::HEAD == 0
             && (version, expiry_ms != 0) == (entry.version(), entry.expires())
             && usize::from(key_len) == key.len()

@@ -17,8 +17,9 @@ use bytes::Bytes;
 
 use crate::core::Core;
 use crate::data_file::file_scan::{Bounds, Found};
-use crate::data_file::{DataFile, open_to_read};
+use crate::data_file::{DataFile, Unpacker, open_to_read};
 use crate::error::{AppendError, MergeError, ReadError};
+use crate::format::Kind;
 use crate::format::hint::{HintEntry, section_entries};
 use crate::hints::hint_file::{HintSource, scanner_of};
 use crate::keydir::position_of;
@@ -248,6 +249,12 @@ fn walk(core: &Core, file: &DataFile, from: u64, bytes_max: u64) -> Scrubbed {
             return done;
         }
     };
+    // Not that of the open file: its dictionary may be whole only in memory.
+    let unpacker = Unpacker::new(&handle, &file.path, &file.header(), file.len());
+    if let Some(Err(error)) = file.kind.is_packed().then(|| unpacker.dictionary()) {
+        done.damaged.push(stretch(0, file.len(), &reason_of(error)));
+        return done;
+    }
     let mut scanner = scanner_of(&handle, &file.path, &file.header(), file.len()).in_passing();
     scanner.go_to(from, bytes_max);
     let begin = scanner.offset();
@@ -259,6 +266,13 @@ fn walk(core: &Core, file: &DataFile, from: u64, bytes_max: u64) -> Scrubbed {
             return done;
         }
         match scanner.next(Bounds::Sealed) {
+            // Only a reader finds a value that is whole and cannot be unpacked. Its file is flagged then.
+            Ok(Found::Record { offset, record })
+                if record.header.kind == Kind::Packed && file.is_damaged() =>
+            {
+                let failed = unpacker.unpack(offset, &record).err().map(reason_of);
+                done.damaged.extend(failed.map(|it| stretch(offset, record.header.record_len(), &it)));
+            }
             Ok(Found::Record { .. }) => {}
             Ok(Found::Bad { offset, bytes, reason }) => done.damaged.push(stretch(offset, bytes, &reason)),
             Ok(Found::End(_)) => return done,
@@ -267,6 +281,13 @@ fn walk(core: &Core, file: &DataFile, from: u64, bytes_max: u64) -> Scrubbed {
                 return done;
             }
         }
+    }
+}
+
+fn reason_of(error: ReadError) -> String {
+    match error {
+        ReadError::Damaged { reason, .. } => reason,
+        ReadError::Io(error) => error.to_string(),
     }
 }
 

@@ -193,7 +193,8 @@ impl Making {
         let live = newest.into_iter().filter_map(|((owner, _), (_, place))| Some((owner, place?)));
         for pages in Vec::from_iter(live).chunk_by(|one, other| one.0 == other.0) {
             // A part has to fit into memory.
-            let fits = pages.iter().map(|(_, it)| u64::from(it.len)).sum::<u64>() <= self.sorter.part_bytes();
+            let fits =
+                pages.iter().map(|(_, it)| u64::from(it.plain_len)).sum::<u64>() <= self.sorter.part_bytes();
             if fits && !pages.iter().all(|(owner, it)| self.add((partition, (*owner).into()), it, false)) {
                 return Ok(None);
             }

@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
+use crate::data_file::record_of;
 use crate::file_system::FileHandle;
 use crate::file_system::passing::read_in_passing;
 use crate::format::{Parsed, Salt};
 use crate::keydir::position_of;
-use crate::past::sources::record_of;
 use crate::record::{Record, Version};
 
 /// Upper bound of the parts in memory. Together they take as much as a round.

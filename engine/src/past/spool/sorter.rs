@@ -8,9 +8,10 @@ use std::ops::Range;
 use super::sorted::{LOADED_MAX, Part, Point, SortedFile};
 use crate::cold::bytes_ahead;
 use crate::core::Core;
+use crate::data_file::record_of;
 use crate::file_system::passing::read_in_passing;
-use crate::format::{Parsed, Salt};
-use crate::past::sources::{Place, record_of};
+use crate::format::{Parsed, Salt, encode_record};
+use crate::past::sources::Place;
 use crate::record::Record;
 use crate::stretches::{BYTES_PER_COST, Extent, extent_of, is_dense, stretches};
 
@@ -85,7 +86,7 @@ impl Sorter {
     /// Reserves room for a record, unless it is so large that its own request costs little. Returns `false`
     /// if the file takes no further point. It takes at least one, so that its walk gets on.
     pub(super) fn add(&mut self, point: Point, place: &Place, is_shown: bool) -> bool {
-        if u64::from(place.len) >= BYTES_PER_COST {
+        if u64::from(place.plain_len) >= BYTES_PER_COST {
             return true;
         }
         let is_new = self.last != Some(point);
@@ -98,7 +99,7 @@ impl Sorter {
         }
         self.last = Some(point);
         let part = self.sorted.parts.len() - 1;
-        self.sorted.parts[part].bytes.end += size_of::<Salt>() as u64 + u64::from(place.len);
+        self.sorted.parts[part].bytes.end += size_of::<Salt>() as u64 + u64::from(place.plain_len);
         let (places, numbers) = &mut self.files;
         let file = *numbers.entry((place.file().id, place.file().salt.0)).or_insert_with(|| {
             places.push(place.clone());
@@ -123,20 +124,22 @@ impl Sorter {
         let salt = place.file().salt;
         let mut bytes = vec![0; (end - start) as usize];
         // A merge may have removed the file. The walk finds its records elsewhere.
-        if !place.open(core).is_ok_and(|file| read_in_passing(&*file, &mut bytes, start).is_ok()) {
-            return Ok(Some(0));
-        }
+        let file = place.open(core).ok().filter(|file| read_in_passing(&**file, &mut bytes, start).is_ok());
+        let Some(unpacker) = file.map(|file| place.unpacker(core, &file)) else { return Ok(Some(0)) };
         let buffer_bytes = (self.memory / 2) as usize / self.buffers.len();
         for wanted in stretch {
             let part = usize::from(wanted.part);
             let record = &bytes[(wanted.extent().start - start) as usize..][..wanted.len as usize];
-            if wanted.is_shown
-                && let Ok(parsed) = Parsed::parse(record, salt)
-            {
-                show(record_of(&parsed));
-            }
-            self.buffers[part].extend_from_slice(&salt.0.to_le_bytes());
-            self.buffers[part].extend_from_slice(record);
+            // The walk reads a record by itself that is left out here, and reports its damage.
+            let Ok(record) = Parsed::parse(record, salt) else { continue };
+            // The spool outlives the file, and so cannot use its dictionary.
+            let _ = unpacker.with_plain(wanted.offset.into(), &record, |plain| {
+                if wanted.is_shown {
+                    show(record_of(plain));
+                }
+                self.buffers[part].extend_from_slice(&salt.0.to_le_bytes());
+                encode_record(&mut self.buffers[part], salt, plain.header, plain.key, plain.value);
+            });
             if self.buffers[part].len() >= buffer_bytes.max(WRITE_BYTES_MIN as usize) {
                 self.write(core, part)?;
             }
