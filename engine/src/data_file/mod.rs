@@ -34,7 +34,7 @@ use crate::format::{FileHeader, FileKind, Header, Kind, RECORD_HEADER_LEN, Salt}
 use crate::history::kept_states::KeptInFile;
 use crate::options::Options;
 
-/// Bytes that a read without the value has in memory at a time. The longest key fits, and every packed record.
+/// Bytes that a read without the value has in memory at a time. Any key and any packed record fit.
 pub(crate) const PIECE_BYTES: u32 = 512 << 10;
 
 /// A file's number in memory, reused after the file is removed; 0: no file.
@@ -187,6 +187,10 @@ impl DataFile {
     /// Returns whether records of the file may still be published.
     pub(crate) fn is_pinned(&self) -> bool {
         self.pins.load(Ordering::Acquire) > 0
+    }
+
+    pub(crate) fn may_merge(&self) -> bool {
+        !self.is_active() && !self.is_pinned() && !self.is_damaged()
     }
 
     /// Returns whether the file is complete and has no hint file yet.

@@ -110,7 +110,7 @@ proptest! {
     }
 
     #[test]
-    fn store_with_any_dictionary_and_frame_serves_the_stated_length_or_damage(input in inputs(packed::seed())) {
+    fn store_with_any_dictionary_and_frame_serves_a_value_or_damage(input in inputs(packed::seed())) {
         packed_file(&input);
     }
 

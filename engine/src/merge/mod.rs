@@ -131,7 +131,7 @@ fn merge_due(core: &Core, due: Due) -> Result<Merged, MergeError> {
     let _running = core.merges.running.lock();
     core.merges.stop.store(false, Ordering::Release);
     let mut done = Merged::default();
-    packing::sample_files(core, due);
+    packing::sample_files(core, due.is_complete());
     loop {
         // The selection and the run must agree, although the option may change between them.
         let packs = Packs::now(core);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::packer::Packer;
-use super::select::{Due, is_free};
 use crate::core::Core;
 use crate::data_file::{DataFile, Packing};
 use crate::file_system::physical_memory_bytes;
@@ -51,37 +50,43 @@ impl Packs {
         self == Self::All || self == Self::PackedFiles && file.kind.is_packed()
     }
 
-    /// Returns whether a file is due only so that it has the form that this asks for.
-    pub(super) fn rewrites(self, file: &DataFile, due: Due) -> bool {
+    /// Returns whether a file is due only so that it has the form that this asks for. Only a complete
+    /// merge unpacks.
+    pub(super) fn rewrites(self, file: &DataFile, is_complete: bool) -> bool {
         match self {
             Self::All => *file.packing.lock() == Packing::Pays,
             Self::PackedFiles => false,
-            Self::Nothing => file.kind.is_packed() && matches!(due, Due::AnyDead { .. }),
+            Self::Nothing => file.kind.is_packed() && is_complete,
         }
     }
 }
 
 /// Counts a round for each file that is quiet.
 pub(super) fn age(core: &Core) {
-    for file in core.files.all().iter().filter(is_free) {
+    for file in core.files.all().iter().filter(|file| file.may_merge()) {
         let now = core.keydir.figures().of(file.slot).live_bytes;
         if let Packing::Unknown { live_bytes, rounds } = &mut *file.packing.lock() {
             let is_quiet = now.abs_diff(*live_bytes) <= *live_bytes / QUIET_SHARE;
-            (*live_bytes, *rounds) =
-                if is_quiet { (*live_bytes, rounds.saturating_add(1)) } else { (now, 0) };
+            if is_quiet {
+                *rounds = rounds.saturating_add(1);
+            } else {
+                *live_bytes = now;
+                *rounds = 0;
+            }
         }
     }
 }
 
 /// Samples the next quiet file or, for a complete merge, all files. Blocks.
-pub(super) fn sample_files(core: &Core, due: Due) {
-    let (rounds_min, files_max) = match due {
-        Due::ByTriggers => (QUIET_ROUNDS, 1),
-        Due::AnyDead { .. } => (0, usize::MAX),
+pub(super) fn sample_files(core: &Core, is_complete: bool) {
+    let rounds_min: u32 = if is_complete { 0 } else { QUIET_ROUNDS };
+    let files_max: usize = if is_complete { usize::MAX } else { 1 };
+    let is_ready = |file: &&Arc<DataFile>| match *file.packing.lock() {
+        Packing::Unknown { rounds, .. } => rounds >= rounds_min,
+        Packing::Pays | Packing::Settled => false,
     };
-    let is_ready = |file: &&Arc<DataFile>| matches!(*file.packing.lock(), Packing::Unknown { rounds, .. } if rounds >= rounds_min);
     let files = core.files.all();
-    let mut ready = files.iter().filter(is_free).filter(is_ready).take(files_max).peekable();
+    let mut ready = files.iter().filter(|file| file.may_merge()).filter(is_ready).take(files_max).peekable();
     if ready.peek().is_none() || Packs::now(core) != Packs::All {
         return;
     }

@@ -238,6 +238,10 @@ impl<'a> Run<'a> {
         if self.may_pack {
             *file.packing.lock() = Packing::Settled;
         }
+        if file.kind.is_packed() {
+            let saved_bytes = file.saved_bytes.load(Ordering::Relaxed);
+            tracing::info!(file = %file.path.display(), saved_bytes, "wrote a compressed data file");
+        }
         self.merged.outputs += 1;
         // Counts written bytes until the end of the run, which subtracts them from the freed ones.
         self.merged.bytes_freed += file.len();

@@ -39,8 +39,15 @@ const OPTIONAL_ROOM_SHARE: u64 = 2;
 pub(crate) enum Due {
     /// The files that meet the options' triggers.
     ByTriggers,
-    /// All files with dead bytes, or to be packed or unpacked: log files with ids below `below`, merged files with ids up to `up_to`.
+    /// All files with dead bytes, or to be packed or unpacked: log files with ids below `below`,
+    /// merged files with ids up to `up_to`.
     AnyDead { below: u64, up_to: u64 },
+}
+
+impl Due {
+    pub(super) fn is_complete(self) -> bool {
+        matches!(self, Self::AnyDead { .. })
+    }
 }
 
 /// A file that may be merged.
@@ -165,8 +172,8 @@ pub(super) fn needing_no_hint(core: &Core) -> Vec<u64> {
     due.filter(|file| file.lacks_hint()).take_while(is_within_limit).map(|file| file.id).collect()
 }
 
-pub(super) fn is_free(file: &&Arc<DataFile>) -> bool {
-    !file.is_active() && !file.is_pinned() && !file.is_damaged()
+fn is_free(file: &&Arc<DataFile>) -> bool {
+    file.may_merge()
 }
 
 fn due_files(core: &Core, due: Due, packs: Packs) -> Vec<Candidate> {
@@ -192,7 +199,7 @@ fn due_files(core: &Core, due: Due, packs: Packs) -> Vec<Candidate> {
         Due::AnyDead { .. } => all.into_iter().filter(|it| it.dead > 0 || it.is_awaited).collect(),
         Due::ByTriggers => triggered(core, all, reach_in_the_way(core, &files, &waiting)),
     };
-    for file in free.filter(|file| packs.rewrites(file, due)) {
+    for file in free.filter(|file| packs.rewrites(file, due.is_complete())) {
         if !due_files.iter().any(|other| other.file.id == file.id) {
             due_files.push(Candidate { is_optional: true, ..candidate(file) });
         }

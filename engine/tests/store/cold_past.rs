@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use caskade_engine::history::HistoryLimits;
 use caskade_engine::inheritance::{Extent, FormerRecord, Missing, MissingStep, Start};
-use caskade_engine::options::Budget;
+use caskade_engine::options::{Budget, Compression};
 use caskade_engine::past::{ChangedKey, ChangedKeys, ChangedWalk, Spools};
 use caskade_engine::replicated::Store;
 use caskade_engine::slots::{Partition, partition_of};
@@ -44,6 +44,7 @@ impl Harmed {
     fn with(tags: u64, options: Options) -> Self {
         let disk = FaultyFileSystem::new();
         let options = Options { background: false, ..options };
+        let compresses = options.compression == Compression::On;
         let store = Store::open_on(Arc::new(disk.clone()), options).unwrap().0;
         let now_ms = Arc::new(AtomicU64::new(1_000));
         let clock = Arc::clone(&now_ms);
@@ -57,6 +58,10 @@ impl Harmed {
             value: content.map(|content| format!("{content:0VALUE_BYTES$}").into()),
         };
         (0..KEYS).for_each(|it| store.apply(vec![record(it, 1 + it, Some(it))]).unwrap());
+        if compresses {
+            store.allow_compression();
+            store.merge().unwrap();
+        }
         now_ms.store(3_000, Ordering::Relaxed);
         for number in 0..KEYS {
             let version = 1 + KEYS + number;
@@ -167,6 +172,17 @@ fn changed_keys_need_one_read_for_many_cold_records_also_in_several_spools() {
         assert!(reads <= KEYS / 20, "{reads} reads in {tags} partitions with {free_bytes:?} free bytes");
         assert_eq!(harmed.disk.files(), files);
     }
+}
+
+#[test]
+fn spools_have_the_former_records_of_packed_files() {
+    let harmed = Harmed::with(5, Options { compression: Compression::On, ..Options::new("/store") });
+    assert!(harmed.store.stats().saved_bytes > 0);
+    let plain = Harmed::new(5);
+    let (changed, former) = (plain.walk(true, || ()), plain.bequeath(&plain.partitions, true, || ()));
+    assert!(harmed.reads_of(|| assert!(harmed.walk(true, || ()) == changed)) <= KEYS / 20);
+    let reads = harmed.reads_of(|| assert!(harmed.bequeath(&plain.partitions, true, || ()) == former));
+    assert!(reads <= KEYS / 20, "{reads}");
 }
 
 #[test]

@@ -120,7 +120,7 @@ fn damage_everywhere(store: &FaultyFileSystem, path: &str, check: impl Fn(&Fault
 }
 
 /// Damages every `step`th byte of a file like [`damage_everywhere`].
-fn damage_by_steps(
+pub(crate) fn damage_by_steps(
     store: &FaultyFileSystem,
     path: &str,
     step: usize,

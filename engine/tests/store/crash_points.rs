@@ -15,7 +15,7 @@ use caskade_engine::testing::{FaultyFileSystem, FileSystem, Moment};
 use caskade_engine::{OpenError, Options, SyncPolicy};
 
 use crate::support::histories::{Run, Step, generate, live, live_in, perform, perform_on_model};
-use crate::support::{Draw, Model, describe, open_store_on, quiet, value};
+use crate::support::{Draw, Model, describe, drawn, open_store_on, quiet, value};
 
 const STEPS: usize = 24;
 
@@ -73,7 +73,7 @@ fn print_line(line: &str) {
 
 /// Runs one history and crashes it at every call; returns the numbers of crash points and images.
 fn crash_one(seed: u64, sync: SyncPolicy, losses: &[Loss]) -> (u64, u64) {
-    let options = quiet(sync);
+    let options = drawn(seed, sync);
     let run = Run::new(generate(seed, STEPS), &options);
     let end = run.moments.last().unwrap().clone();
     let end = Moment { call: run.file_system.calls(), before: run.file_system.killed(), ..end };

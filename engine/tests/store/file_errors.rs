@@ -6,7 +6,7 @@ use caskade_engine::testing::{Fault, FaultyFileSystem, FileCall};
 use caskade_engine::{AppendError, OpenError, Options, ReadError, SyncPolicy};
 
 use crate::support::histories::{Run, Step, StepError, generate, live, live_in, perform, perform_on_model};
-use crate::support::{Model, describe, open_store_on, quiet, value};
+use crate::support::{Model, describe, drawn, open_store_on, quiet, value};
 
 const STEPS: usize = 30;
 const CRASHES: u64 = 3;
@@ -138,7 +138,7 @@ fn fail_each(sync: SyncPolicy, fault: impl Fn(u64) -> Fault, check: impl Fn(&Fau
     let mut fired = 0;
     for seed in 0..2 {
         for skip in 0.. {
-            let run = Faulted::run(seed, &quiet(sync), &fault(skip));
+            let run = Faulted::run(seed, &drawn(seed, sync), &fault(skip));
             let has_fired = run.file_system.clear_faults() > 0;
             if has_fired {
                 check(&run);

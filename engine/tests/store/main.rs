@@ -3,6 +3,7 @@
 
 mod cold;
 mod cold_past;
+mod compression;
 mod concurrency;
 mod corruption;
 mod crash;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use caskade_engine::options::Compression;
 use caskade_engine::replicated::{Appended, Store};
 use caskade_engine::slots::{PARTITIONS, partition_of};
 use caskade_engine::{Options, Record, SyncPolicy};
@@ -17,6 +18,8 @@ enum Step {
     ApplyLate(Vec<(u8, u64, Option<u16>)>),
     DropPartition(u8),
     Reopen,
+    /// A complete merge, which packs or unpacks.
+    Merge(Compression),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -27,6 +30,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         4 => records().prop_map(Step::ApplyLate),
         1 => (0..24u8).prop_map(Step::DropPartition),
         1 => Just(Step::Reopen),
+        1 => prop::sample::select(vec![Compression::On, Compression::Off]).prop_map(Step::Merge),
     ];
     prop::collection::vec(step, 1..120)
 }
@@ -72,6 +76,7 @@ fn check(engine: &Store, model: &Model) {
     assert_eq!(all.iter().collect::<Vec<_>>(), model.0.values().collect::<Vec<_>>());
     let stats = engine.stats();
     assert_eq!((stats.live_keys, stats.tombstones), (live.len() as u64, (model.0.len() - live.len()) as u64));
+    assert_eq!(stats.live_bytes, live.iter().map(|record| record.stored_bytes()).sum::<u64>());
     let mut partitions: Vec<_> = model.0.keys().map(|key| partition_of(key)).collect();
     partitions.dedup();
     for partition in partitions {
@@ -133,6 +138,11 @@ fn run(steps: Vec<Step>, sync: SyncPolicy) {
                 late.iter_mut()
                     .for_each(|(_, records)| records.retain(|r| partition_of(&r.key) != partition));
                 assert_eq!(engine.partition_stats(partition), Default::default());
+            }
+            Step::Merge(compression) => {
+                engine.allow_compression();
+                engine.set_merge_options(&Options { compression, ..options.clone() }).unwrap();
+                engine.merge().unwrap();
             }
             Step::Reopen => {
                 settle(&engine, &mut late, &mut model);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::options::Options;
+use crate::options::{Compression, Options};
 use crate::slots::partition_of;
 use crate::testing::FaultyFileSystem;
 
@@ -70,6 +70,20 @@ impl Trial {
     fn stored_values(&self) -> u64 {
         self.store.0.files.all().iter().map(|file| file.len()).sum::<u64>() / 1000
     }
+}
+
+#[test]
+fn needed_records_of_a_packed_file_are_copied() {
+    let mut trial = Trial::new();
+    trial.store.allow_compression();
+    trial.store.0.merges.set_compression(Compression::On);
+    for _ in 0..2 {
+        (0..10).for_each(|key| trial.write(key, true));
+        trial.keep(10, &[]);
+        assert!(trial.store.merge().unwrap().files > 0 && trial.store.stats().saved_bytes > 0);
+    }
+    trial.store = open(&trial.disk.killed());
+    assert!(trial.has_state(10));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caskade_engine::options::Compression;
 use caskade_engine::replicated::Store;
 use caskade_engine::testing::FaultyFileSystem;
 use caskade_engine::{Engine, OpenError, Options, ReadError, Record, Recovery, SyncPolicy};
@@ -43,7 +44,21 @@ pub(crate) fn open_store(options: &Options) -> Store {
 
 /// Opens a replicated store.
 pub(crate) fn open_any_store(options: &Options) -> (Store, Recovery) {
-    Store::open(options.clone()).expect("the store opens")
+    allowed(Store::open(options.clone()).expect("the store opens"), options)
+}
+
+/// Lets a store compress, if its options name a choice.
+fn allowed(opened: (Store, Recovery), options: &Options) -> (Store, Recovery) {
+    if options.compression != Compression::Auto {
+        opened.0.allow_compression();
+    }
+    opened
+}
+
+/// Returns the options of [`quiet`] for the history of this seed. Every other one compresses.
+pub(crate) fn drawn(seed: u64, sync: SyncPolicy) -> Options {
+    let compression = if seed.is_multiple_of(2) { Compression::Off } else { Compression::On };
+    Options { compression, ..quiet(sync) }
 }
 
 /// Opens an embedded store.
@@ -130,7 +145,7 @@ pub(crate) fn open_store_on(
     file_system: &FaultyFileSystem,
     options: &Options,
 ) -> Result<(Store, Recovery), OpenError> {
-    Store::open_on(Arc::new(file_system.clone()), options.clone())
+    Store::open_on(Arc::new(file_system.clone()), options.clone()).map(|opened| allowed(opened, options))
 }
 
 /// Opens an embedded store on a file system of a test.
