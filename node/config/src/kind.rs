@@ -7,7 +7,7 @@ use caskade_api::databases::DATABASES_MAX;
 use caskade_api::{read_size, show_size};
 use caskade_base::disk::Mark;
 use caskade_engine::SyncPolicy;
-use caskade_engine::options::{Index, MergeWindow};
+use caskade_engine::options::{Compression, Index, MergeWindow};
 use caskade_kv::EventClasses;
 use toml::Value;
 
@@ -370,6 +370,29 @@ impl Kind<MergeWindow> for Window {
     }
 
     fn show(&self, value: &MergeWindow) -> Option<Value> {
+        Some(Value::String(value.to_string()))
+    }
+}
+
+/// A [`Compression`].
+pub(super) struct Compressing;
+
+impl Describe for Compressing {
+    fn value_name(&self) -> &'static str {
+        "WHEN"
+    }
+
+    fn allowed(&self) -> String {
+        "auto, on or off".into()
+    }
+}
+
+impl Kind<Compression> for Compressing {
+    fn read(&self, text: &str) -> Option<Compression> {
+        word(text).parse().ok()
+    }
+
+    fn show(&self, value: &Compression) -> Option<Value> {
         Some(Value::String(value.to_string()))
     }
 }

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use caskade_base::disk::Mark;
 use caskade_engine::SyncPolicy;
-use caskade_engine::options::{Index, MergeWindow};
+use caskade_engine::options::{Compression, Index, MergeWindow};
 use caskade_kv::EventClasses;
 
 use super::given::Given;
 use super::kind::{
-    ByItself, Certificates, ClientCertificates, DatabaseNumbers, Describe, Durability, Elsewhere, Events,
-    Filter, Folder, Format, FreeSpace, Hidden, Int, IntOrAuto, Keys, Kind, LogFormat, Name, OptionalFile,
-    PairTakeover, Password, Redirect, Shape, Size, Switch, Window,
+    ByItself, Certificates, ClientCertificates, Compressing, DatabaseNumbers, Describe, Durability,
+    Elsewhere, Events, Filter, Folder, Format, FreeSpace, Hidden, Int, IntOrAuto, Keys, Kind, LogFormat,
+    Name, OptionalFile, PairTakeover, Password, Redirect, Shape, Size, Switch, Window,
 };
 use super::listen::{Listen, Listens, OptionalListen, Permissions, loopback};
 use super::peers::Peers;
@@ -386,6 +386,9 @@ settings! {
     merge_window: MergeWindow, Window, MergeWindow::Always, Live;
     /// Rate limit of merges, for reading and writing. 0: no limit.
     merge_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
+    /// Let merges compress values. auto: while the live data exceed half of the machine's memory. `caskctl
+    /// node merge` applies a change to all data of the node.
+    compression: Compression, Compressing, Compression::Auto, Live;
     /// Time for which deletions stay known to `caskctl watch` and to incremental backups. A reader that
     /// pauses for longer may have to read partitions again. 0: merges drop tombstones as soon as they can.
     tombstone_keep_s: u64, Int(0..=2_592_000, "seconds"), 3600;

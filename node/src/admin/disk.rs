@@ -24,7 +24,7 @@ impl Admin {
             days_left: disk.forecast.map(|forecast| forecast.days_left),
             trend_s: disk.forecast.map_or(0, |forecast| forecast.base_s),
             store_bytes: engine.disk_bytes,
-            live_bytes: engine.live_bytes,
+            live_bytes: engine.stored_live_bytes(),
         }
     }
 

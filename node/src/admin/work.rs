@@ -44,8 +44,9 @@ impl Admin {
         match kind {
             "merge" => format!(
                 "a merge rewrites all data files that have dead records: {} of {} bytes are dead. Without a \
-                 command, the node merges a file when {} % of it are dead",
-                stats.disk_bytes.saturating_sub(stats.live_bytes),
+                 command, the node merges a file when {} % of it are dead. It also applies the setting \
+                 compression to all files",
+                stats.disk_bytes.saturating_sub(stats.stored_live_bytes()),
                 stats.disk_bytes,
                 engine.merge_trigger()
             ),
@@ -67,6 +68,10 @@ impl Admin {
     fn begin_merge(&self) -> bool {
         let Ok(merging) = Arc::clone(&self.merges).try_lock_owned() else { return false };
         let engine = self.plane.engine().clone();
+        // The next round of maintenance would be too late for this merge.
+        if self.plane.state().uses_protocol_7() {
+            engine.allow_compression();
+        }
         self.host.spawn(async move {
             let merged = tokio::task::spawn_blocking(move || engine.merge()).await;
             match merged {

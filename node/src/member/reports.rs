@@ -47,7 +47,7 @@ pub(crate) struct Heard {
 /// Decodes a report and what follows it: from version 2 on the mark of the sender's directory, and from
 /// version 4 on the sizes of the homes that the sender leads, if there are any. From version 5 on they are
 /// always there, and so are its pressure and the number of its keys. Version 6 adds the uses of its memory,
-/// and its `min_replicas_to_write`; version 7 the id of its boot.
+/// and its `min_replicas_to_write`; version 7 the id of its boot, and the bytes that compression saves.
 fn decode(data: &[u8], at_ms: u64) -> Result<(Heard, Option<u64>), wire::WireError> {
     let (mut report, used) = wire::decode_first::<NodeReport, REPORT_BYTES_MAX>(data)?;
     let rest = data.get(used..).unwrap_or_default();
@@ -60,7 +60,11 @@ fn decode(data: &[u8], at_ms: u64) -> Result<(Heard, Option<u64>), wire::WireErr
             let (added, used) = wire::decode_first::<(_, _), REPORT_BYTES_MAX>(rest)?;
             (report.row.memory_uses, report.row.followers_min) = Some(added).unzip();
             let rest = rest.get(used..).filter(|rest| !rest.is_empty());
-            boot = rest.map(wire::decode::<u64, REPORT_BYTES_MAX>).transpose()?;
+            if let Some(rest) = rest {
+                let (id, saved_bytes) = wire::decode::<(u64, u64), REPORT_BYTES_MAX>(rest)?;
+                boot = Some(id);
+                report.row.saved_bytes = saved_bytes;
+            }
         }
         report.row.pressure = pressure;
         report.row.keys = keys;
@@ -202,7 +206,10 @@ impl Member {
                     let row = &report.row;
                     let added = (row.memory_uses.unwrap_or_default(), row.followers_min.unwrap_or(0));
                     let fields = (&report, mark, &homes, row.pressure, row.keys, added);
-                    boot.map_or_else(|| wire::encode(&fields), |boot| wire::encode(&(&fields, boot)))
+                    boot.map_or_else(
+                        || wire::encode(&fields),
+                        |boot| wire::encode(&(&fields, boot, row.saved_bytes)),
+                    )
                 }
                 None => wire::encode(&report),
             });

@@ -54,6 +54,7 @@ impl Member {
             ring_share: mine as f64 / (named.max(1)) as f64,
             clock_offset_ms: self.plane.clock_offset_ms(),
             live_bytes: engine.live_bytes,
+            saved_bytes: engine.saved_bytes,
             disk_free_bytes: disk.space.free_bytes,
             disk_total_bytes: disk.space.total_bytes,
             disk_low_bytes: disk.marks.low,

@@ -37,6 +37,7 @@ pub(super) fn engine_options(settings: &Settings, supervisor: &Supervisor) -> Op
     options.merge_trigger_bytes = settings.merge_trigger_bytes;
     options.merge_small_file = settings.merge_small_file;
     options.merge_window = settings.merge_window;
+    options.compression = settings.compression;
     // The other background work reaches the whole budget through this part.
     options.budget = Budget::new(settings.background_bytes_per_s).part(settings.merge_bytes_per_s);
     // The data plane watches the free space, with its own marks.

@@ -29,6 +29,7 @@ mod clocks;
 mod cold_data;
 mod collection_faults;
 mod collections;
+mod compression;
 mod conditions;
 mod conformance;
 mod counters;

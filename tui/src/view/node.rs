@@ -153,8 +153,10 @@ fn disk(row: &NodeRow) -> String {
     let bytes = |bytes: u64| units::bytes(bytes as f64);
     let state = if row.disk_state == "ok" { String::new() } else { format!("{}, ", row.disk_state) };
     let days = row.disk_days_left.map_or_else(String::new, |days| format!(", {days:.1} days left"));
+    let stored = bytes(row.stored_live_bytes());
+    let compressed = if row.saved_bytes == 0 { String::new() } else { format!(", compressed to {stored}") };
     format!(
-        "{state}{} of {} free{days}, marks {} {}, {} live",
+        "{state}{} of {} free{days}, marks {} {}, {} live{compressed}",
         bytes(row.disk_free_bytes),
         bytes(row.disk_total_bytes),
         bytes(row.disk_low_bytes),

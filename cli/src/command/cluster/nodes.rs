@@ -31,7 +31,7 @@ const COLUMNS: [Column; 13] = [
 ];
 
 /// Columns that `--wide` appends.
-const COLUMNS_WIDE: [Column; 22] = [
+const COLUMNS_WIDE: [Column; 23] = [
     ("ZONE", |node| or_dash(&node.zone)),
     (">WEIGHT", |node| node.weight.to_string()),
     ("BUILD", |node| node.build.clone()),
@@ -41,6 +41,7 @@ const COLUMNS_WIDE: [Column; 22] = [
     (">RECORDS", |node| units::count(node.records_total)),
     (">DISK", |node| units::bytes(node.disk_bytes as f64)),
     (">LIVE-BYTES", |node| units::bytes(node.live_bytes as f64)),
+    (">COMPRESSED", |node| units::bytes(node.stored_live_bytes() as f64)),
     (">DISK-TOTAL", |node| units::bytes(node.disk_total_bytes as f64)),
     (">MARKS", |node| {
         format!(

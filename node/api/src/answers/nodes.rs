@@ -90,8 +90,11 @@ pub struct NodeRow {
     /// Milliseconds by which its wall clock is ahead of cluster time; absent while it has no estimate of
     /// cluster time.
     pub clock_offset_ms: Option<i64>,
-    /// Bytes of live records in its data files.
+    /// Bytes of live records in its data files, before any compression.
     pub live_bytes: u64,
+    /// Bytes by which compression has shortened them.
+    #[serde(with = "json_only")]
+    pub saved_bytes: u64,
     /// Free bytes of the file system of its data directory; 0 before the first measurement.
     pub disk_free_bytes: u64,
     /// Size in bytes of the file system of its data directory; 0 before the first measurement.
@@ -125,6 +128,13 @@ pub struct NodeRow {
     /// Keys of clients in the partitions of which it is the primary; `None` below peer protocol 5.
     #[serde(with = "json_only")]
     pub keys: Option<u64>,
+}
+
+impl NodeRow {
+    /// Returns the bytes that its live records take in its data files.
+    pub fn stored_live_bytes(&self) -> u64 {
+        self.live_bytes.saturating_sub(self.saved_bytes)
+    }
 }
 
 /// A text that JSON has, and that takes no byte in a binary format.

@@ -34,7 +34,8 @@ pub(super) fn jobs_behind(of: &Examined) -> Vec<Finding> {
 /// Returns the causes that need no backlog. They also show merges that a setting has switched off.
 fn bloated_stores(of: &Examined) -> Vec<String> {
     let is_bloated = |row: &&NodeRow| {
-        row.disk_bytes > row.live_bytes.saturating_mul(BYTES_PER_LIVE).saturating_add(DEAD_BYTES_FREE)
+        row.disk_bytes
+            > row.stored_live_bytes().saturating_mul(BYTES_PER_LIVE).saturating_add(DEAD_BYTES_FREE)
     };
     let what = "stores many more dead records than live ones: its merges are behind";
     of.up().filter(is_bloated).map(|row| format!("node {} {what}", row.label())).collect()

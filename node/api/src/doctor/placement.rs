@@ -34,7 +34,7 @@ fn fits_each_node(of: &Examined) -> bool {
     let memory: u64 = twice(|row| row.records_live * RECORD_MEMORY_BYTES);
     holders.iter().all(|row| {
         let kept = disk_for_clients(row.disk_low_bytes, row.disk_minimum_bytes, bytes);
-        bytes <= (row.disk_free_bytes + row.live_bytes).saturating_sub(kept)
+        bytes <= (row.disk_free_bytes + row.stored_live_bytes()).saturating_sub(kept)
             && memory
                 <= row.pressure.memory_for_copies().saturating_add(row.records_live * RECORD_MEMORY_BYTES)
     })

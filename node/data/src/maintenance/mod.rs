@@ -57,6 +57,10 @@ impl Maintenance {
 
     /// Does one round of it. `cleans`: also marks the clean partitions.
     pub(super) fn run(&self, cleans: bool) {
+        // Until then the node may return to release 0.5.0, which cannot read compressed files.
+        if self.shared.state().uses_protocol_7() {
+            self.shared.engine.allow_compression();
+        }
         if cleans {
             self.mark_clean_partitions();
         }

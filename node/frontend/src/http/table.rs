@@ -230,7 +230,10 @@ pub(super) static METRICS: &[Metric] = metrics! {
     ]);
     "store" / "bytes", "Size of the data files", Gauge |f| count(f.node.row.disk_bytes);
     "store_sync" / "seconds", "Time of a sync that writes waited for", Durations |f| f.node.sync_times;
-    "store_live" / "bytes", "Live records in the data files", Gauge |f| count(f.node.row.live_bytes);
+    "store_live" / "bytes", "Live records in the data files, before compression",
+        Gauge |f| count(f.node.row.live_bytes);
+    "store_live_compressed" / "bytes", "Live records in the data files, after compression",
+        Gauge |f| count(f.node.row.stored_live_bytes());
     "disk_free" / "bytes", "Free space of the file system of the data directory",
         Gauge |f| count(f.node.row.disk_free_bytes);
     "disk_size" / "bytes", "Size of that file system", Gauge |f| count(f.node.row.disk_total_bytes);

@@ -10,6 +10,7 @@ use super::{EFFECT_MAX, LIMIT, Unobserved, has_event, say, set, starting_with};
 
 pub(super) const KEYS: &[&str] = &[
     "background_bytes_per_s",
+    "compression",
     "disk_low",
     "disk_minimum",
     "history_bytes",
@@ -143,6 +144,19 @@ async fn history(node: &Node, unobserved: &mut Unobserved) -> Result<()> {
     unobserved.change(node, ("history_bytes", "0"), is_dropped).await
 }
 
+async fn compression(node: &Node, unobserved: &mut Unobserved) -> Result<()> {
+    let bytes =
+        async || -> Result<u64> { Ok(complete_files(node).await?.iter().map(|file| file.bytes).sum()) };
+    merge_now(node).await?;
+    let before = bytes().await?;
+    let has_shrunk = async || {
+        merge_now(node).await?;
+        ensure!(bytes().await? < before / 2);
+        Ok(())
+    };
+    unobserved.change(node, ("compression", "on"), has_shrunk).await
+}
+
 #[test]
 fn rates_merges_history_and_marks_of_the_disk_change() {
     with_cluster(starting_with(1, NOTHING_RUNS).sync("never"), LIMIT, async |cluster| {
@@ -150,6 +164,7 @@ fn rates_merges_history_and_marks_of_the_disk_change() {
         rates(node, &mut unobserved).await?;
         triggers(node, &mut unobserved).await?;
         history(node, &mut unobserved).await?;
+        compression(node, &mut unobserved).await?;
         unobserved.change(node, ("disk_low", "1000000G"), async || has_event(node, "is low").await).await?;
         let is_rejected = async || {
             let reply = say(&node.addr(), "SET k v").await?;

@@ -285,6 +285,7 @@ fn write_persistence(node: &dyn Node, field: &mut impl FnMut(&str, &dyn std::fmt
     field("caskade_open_files", &store.open_files);
     field("caskade_disk_bytes", &store.disk_bytes);
     field("caskade_live_bytes", &store.live_bytes);
+    field("caskade_live_compressed_bytes", &store.stored_live_bytes());
     field("caskade_records", &store.records_total);
     field("caskade_tombstones", &store.tombstones);
     field("caskade_merge_in_progress", &u8::from(merge.is_some()));
