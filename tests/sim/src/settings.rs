@@ -49,6 +49,8 @@ pub enum Choice {
     SharedMachines,
     /// Before the faults, all wall clocks are set to another time.
     CorrectedClock,
+    /// `compression` is `on`, so merges pack the padded values of the clients.
+    Compression,
 }
 
 static CHOSEN: OnceLock<Vec<Choice>> = OnceLock::new();

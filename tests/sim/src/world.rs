@@ -657,6 +657,7 @@ impl World {
         options.append_buffer_bytes = 4 << 20;
         options.merge_small_file = 0;
         options.merge_trigger_bytes = 1 << 14;
+        options.compression = self.settings.compression;
         options.map_files = false;
         options.reserve_bytes = self.reserve_bytes;
         options.background = false;

@@ -8,7 +8,8 @@ use clap::ValueEnum as _;
 use super::*;
 
 /// The settings that a choice changes.
-const CHOSEN_SETTINGS: &str = "sync min_replicas_to_write weight replicas together history_keep_s";
+const CHOSEN_SETTINGS: &str =
+    "sync min_replicas_to_write weight replicas together history_keep_s compression";
 /// Those that the world or a kind of faults draws.
 const DRAWN_SETTINGS: &str = "rebuild_delay_ms protocol_max tombstone_keep_s history_bytes page_bytes zone \
     atomic_keys return_elements ordered_pipelines repeat_writes max_pipeline request_timeout_ms disk_low \

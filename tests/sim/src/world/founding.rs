@@ -3,6 +3,7 @@
 use caskade_cluster::state::operations::AdminOperation;
 use caskade_cluster::state::{Change, ClusterState, PrimaryRef, ReplicaRef, ReplicaRole};
 use caskade_config::Settings;
+use caskade_engine::options::Compression;
 use caskade_node::runtime::together_at_founding;
 
 use super::{Shape, World};
@@ -31,6 +32,9 @@ pub(super) fn apply_choices(shape: &Shape, of_nodes: &mut Settings) -> Shape {
     if settings::has(Choice::History) {
         of_nodes.history_keep_s = 3600;
     }
+    // `auto` would follow the page cache of a seed, also in the scenes that count reads or fill a disk.
+    of_nodes.compression =
+        if settings::has(Choice::Compression) { Compression::On } else { Compression::Off };
     shape
 }
 
