@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! file:  | magic 8 | block | block | ... | 0 u32 | end |
-//! block: | bytes u32 | LZ4 of 64 KiB of the original file, in the last block of less |
+//! block: | bytes u32 | 64 KiB of the original file, in the last block less, [compressed](crate::blocks) |
 //! end:   | end of each block u64 | number of blocks u32 | length u64 | crc32 u32 |
 //! ```
 //!
@@ -21,15 +21,17 @@ use std::sync::Arc;
 use caskade_engine::testing::{FileHandle, FileSystem, OpenMode, RealFileSystem, Space};
 use parking_lot::Mutex;
 
-const MAGIC: [u8; 8] = *b"CKADLZ4\x01";
-/// Name of the compression in the description of a backup.
-pub(crate) const COMPRESSION: &str = "lz4";
+use crate::blocks;
+
+const MAGIC: [u8; 8] = *b"CKADZST\x01";
+/// That of the releases up to 0.5.0.
+const MAGIC_OF_LZ4: [u8; 8] = *b"CKADLZ4\x01";
 /// Name of the marker in a folder of backups. Listings leave it out: the engine makes a snapshot only in a
 /// folder that is empty.
 pub(crate) const OWNER_NAME: &str = "backup-owner";
 /// Bytes of the original file in one block.
 const BLOCK_BYTES: usize = 64 << 10;
-/// Longest block in bytes: LZ4 adds 0.4 % and some bytes to text that it cannot compress.
+/// Longest block in bytes: text that cannot be compressed grows by 0.4 % and some bytes.
 const BLOCK_BYTES_MAX: u64 = BLOCK_BYTES as u64 * 110 / 100 + 20;
 /// Bytes before each block: its compressed length.
 const HEAD_LEN: u64 = 4;
@@ -78,7 +80,9 @@ fn write_compressed(original: &dyn FileHandle, to: &dyn FileHandle) -> io::Resul
     for offset in (0..length).step_by(BLOCK_BYTES) {
         block.truncate((length - offset).min(BLOCK_BYTES as u64) as usize);
         original.read_exact_at(&mut block, offset)?;
-        let compressed = lz4_flex::block::compress(&block);
+        // A flipped bit ruins a whole zstd block, and without its header the whole file would be lost.
+        let compressed =
+            if offset == 0 { lz4_flex::block::compress(&block) } else { blocks::compress(&block)? };
         to.write_all_at(&(compressed.len() as u32).to_le_bytes(), end)?;
         to.write_all_at(&compressed, end + HEAD_LEN)?;
         end += HEAD_LEN + compressed.len() as u64;
@@ -167,7 +171,7 @@ impl Compressed {
     fn open(file: &Arc<dyn FileHandle>) -> io::Result<Option<Self>> {
         let mut magic = [0; MAGIC.len()];
         match file.read_exact_at(&mut magic, 0) {
-            Ok(()) if magic == MAGIC => {}
+            Ok(()) if magic == MAGIC || magic == MAGIC_OF_LZ4 => {}
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
             _ => return Ok(None),
         }
@@ -207,10 +211,7 @@ impl Compressed {
 fn decompress(file: &dyn FileHandle, begin: u64, end: u64) -> io::Result<Vec<u8>> {
     let mut compressed = vec![0; end.saturating_sub(begin + HEAD_LEN) as usize];
     file.read_exact_at(&mut compressed, begin + HEAD_LEN)?;
-    let mut block = vec![0; BLOCK_BYTES];
-    let len = lz4_flex::block::decompress_into(&compressed, &mut block).unwrap_or(0);
-    block.truncate(len);
-    Ok(block)
+    Ok(blocks::decompress(&compressed, BLOCK_BYTES).unwrap_or_default())
 }
 
 /// Returns length and ends like [`read_footer`], of a file that is cut or damaged there: those of the whole
@@ -335,6 +336,12 @@ mod tests {
         std::fs::write(&path, &damaged).unwrap();
         assert_eq!(read(&path, 0, BLOCK_BYTES).unwrap(), vec![0; BLOCK_BYTES]);
         assert_eq!(read(&path, BLOCK_BYTES as u64, 9).unwrap(), bytes[BLOCK_BYTES..][..9]);
+        let mut damaged = whole.clone();
+        let (_, ends) = read_footer(&*RealFileSystem.open(&path, OpenMode::Read).unwrap()).unwrap().unwrap();
+        damaged[ends[1] as usize - 100] ^= 1;
+        std::fs::write(&path, &damaged).unwrap();
+        let expected = [&bytes[..BLOCK_BYTES], &[0; BLOCK_BYTES], &bytes[2 * BLOCK_BYTES..]].concat();
+        assert!(read(&path, 0, bytes.len()).unwrap() == expected);
         // Cut at its end, within a block and within the magic; or with a damaged end.
         std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
         assert_eq!(read(&path, 0, bytes.len()).unwrap(), bytes);

@@ -8,6 +8,7 @@
 pub mod advice;
 pub mod args;
 pub mod backup;
+mod blocks;
 pub mod bugs;
 pub mod client;
 pub mod clock;

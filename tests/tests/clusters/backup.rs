@@ -164,7 +164,7 @@ fn data_file(snapshot: &Path) -> Result<PathBuf> {
 }
 
 /// The first bytes of a compressed data file. The length of its first block follows.
-const COMPRESSED: &[u8] = b"CKADLZ4\x01";
+const COMPRESSED: &[u8] = b"CKADZST\x01";
 
 /// Damage to the bytes of a file; `None`: it is removed.
 type Damage = fn(Vec<u8>) -> Option<Vec<u8>>;

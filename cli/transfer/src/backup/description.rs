@@ -3,7 +3,7 @@
 //! ```text
 //! {
 //!   "sha256": "<64 hexadecimal digits: the SHA-256 of all bytes after them>",
-//!   "format": 2, ...
+//!   "format": 3, ...
 //! ```
 //!
 //! Release 8164da6 writes neither checksum nor id. A description with an id and no checksum is damaged.
@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 /// Version of the layout of a backup and of [`Description`]. Version 1 has only strings of database 0.
-pub(super) const FORMAT: u32 = 2;
+/// Version 3 has zstd blocks, which an older `caskctl` would report as damage.
+pub(super) const FORMAT: u32 = 3;
 /// Bytes of a sealed document before its checksum.
 const SEAL_BEGIN: &[u8] = b"{\n  \"sha256\": \"";
 const SEAL_DIGITS: usize = 64;
@@ -100,7 +101,7 @@ impl Description {
     pub(super) fn check(&self, is_sealed: bool) -> anyhow::Result<()> {
         ensure!(
             matches!(self.format, 1..=FORMAT),
-            "it has format {}; this caskctl reads formats 1 and {FORMAT}",
+            "it has format {}; this caskctl reads formats 1 to {FORMAT}",
             self.format
         );
         ensure!(is_sealed || self.id.is_empty(), "it is damaged: it has lost its checksum");

@@ -131,7 +131,8 @@ impl Newest {
 }
 
 fn options(path: &Path) -> Options {
-    Options { sync: SyncPolicy::Never, merge_small_file: 0, ..Options::new(path) }
+    // A reserve would add 16 MiB to each folder of backups, where a full disk only fails the next backup.
+    Options { sync: SyncPolicy::Never, merge_small_file: 0, reserve_bytes: 0, ..Options::new(path) }
 }
 
 /// Runs the merges that are due. The engine's thread would begin them only in a slow backup, and the end of

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! segment: | magic 8 | random 16 | block | block | ...
-//! block:   | crc32 u32 | partition u16 | stored bytes u32 | original bytes u32 | LZ4 of its records |
+//! block:   | crc32 u32 | partition u16 | stored bytes u32 | original bytes u32 | its records, compressed |
 //! record:  | key bytes u16 | value bytes u32 | version u64 | expiry u64 | flags u64 | key | value |
 //! ```
 //!
@@ -16,6 +16,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use caskade_engine::Record;
 use caskade_engine::slots::Partition;
 
+use crate::blocks::{compress, decompress};
+
 const MAGIC: [u8; 8] = *b"CKADSEG\x01";
 /// Bytes of a segment before its first block.
 const SEGMENT_HEAD_LEN: usize = MAGIC.len() + size_of::<u128>();
@@ -25,8 +27,6 @@ const BLOCK_HEAD_LEN: usize = CRC_LEN + 2 + 4 + 4;
 const TOMBSTONE: u32 = u32::MAX;
 /// Bytes of records at which a block ends.
 const BLOCK_BYTES: usize = 256 << 10;
-/// The most that LZ4 shrinks its input.
-const LZ4_RATIO: usize = 256;
 
 /// Returns the bytes with which a new segment begins.
 pub(super) fn begin() -> Vec<u8> {
@@ -44,7 +44,7 @@ pub(super) fn encode(partition: Partition, records: &[Record]) -> anyhow::Result
         plain.extend_from_slice(&record.key);
         plain.extend_from_slice(record.value.as_deref().unwrap_or_default());
         if plain.len() >= BLOCK_BYTES || index + 1 == records.len() {
-            let stored = lz4_flex::block::compress(&plain);
+            let stored = compress(&plain)?;
             let mut block = partition.to_le_bytes().to_vec();
             block.put_u32_le(stored.len().try_into()?);
             block.put_u32_le(plain.len().try_into()?);
@@ -75,8 +75,8 @@ pub(super) fn decode(mut block: &[u8]) -> Option<(Partition, Vec<Record>)> {
         return None;
     }
     let (partition, _stored) = (block.try_get_u16_le().ok()?, block.try_get_u32_le().ok()?);
-    let len = Some(block.try_get_u32_le().ok()? as usize).filter(|len| *len <= block.len() * LZ4_RATIO)?;
-    let mut plain = Bytes::from(lz4_flex::block::decompress(block, len).ok()?);
+    let len = block.try_get_u32_le().ok()? as usize;
+    let mut plain = Bytes::from(decompress(block, len).filter(|plain| plain.len() == len)?);
     let mut records = Vec::new();
     while !plain.is_empty() {
         let (key_len, value_len) = (plain.try_get_u16_le().ok()?, plain.try_get_u32_le().ok()?);
