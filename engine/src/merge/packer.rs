@@ -119,7 +119,7 @@ fn sample(core: &Core, files: &[Arc<DataFile>]) -> (Vec<Stored>, u64) {
     let lens = RECORD_HEADER_LEN + VALUE_BYTES_MIN..=PACKED_VALUE_BYTES_MAX + usize::from(u16::MAX);
     let mut places: Vec<(u64, Location)> = Vec::new();
     for partition in all_partitions() {
-        let mut next = Some(0).filter(|_| core.keydir.stats(partition).live_keys > 0);
+        let mut next = (core.keydir.stats(partition).live_keys > 0).then_some(0);
         while let Some(from) = next.filter(|from| *from <= last_position) {
             next = core.keydir.step(partition, from, |entry| {
                 let at = entry.location();

@@ -153,14 +153,14 @@ fn count_reads(disk: &FaultyFileSystem) -> Arc<AtomicU64> {
 #[test]
 fn record_that_hardly_shrinks_or_is_large_stays_as_it_is() {
     let large = |number: u64, len: usize| value(&key(number), number + 1, &vec![b'x'; len]);
-    let others = [noise(KEYS), large(KEYS + 1, (128 << 10) + 1), large(KEYS + 2, 128 << 10)];
-    let all = [sessions(0..KEYS), others.to_vec()].concat();
+    // Too few for a dictionary, which could hold the noise itself.
+    let all = [noise(0), large(1, (128 << 10) + 1), large(2, 128 << 10)];
     let (disk, store) = packed(&all);
     assert!(has_all(&store, &all));
     let (id, _) = only_file(&store);
     store.close().unwrap();
     let plain = dumped(&disk, id).into_iter().filter(|(record, bytes)| record.stored_bytes() <= *bytes);
-    assert!(plain.map(|(record, _)| record).eq(others[..2].iter().cloned()));
+    assert!(plain.map(|(record, _)| record).eq(all[..2].iter().cloned()));
 }
 
 /// Returns the records of a file of a closed store, each with its bytes there.
