@@ -17,6 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::dashboard::{Dashboard, Work};
+use crate::details::Wanted;
 use crate::login::Login;
 use crate::look::Look;
 use crate::lookup::Reply;
@@ -350,7 +351,9 @@ async fn ask(mut dashboard: Dashboard, options: Options) -> anyhow::Result<Dashb
     let mut source = Source::new(options.addrs).with_login(options.login.clone());
     let mut recorder = options.record.as_deref().map(Recorder::create).transpose()?;
     let start = Instant::now();
-    for round in 0..options.rounds.max(1) {
+    // The first round selects the node whose files the next one asks for.
+    let is_store: bool = matches!(dashboard.model.wanted(), Wanted::Files(_));
+    for round in 0..options.rounds.max(if is_store { 2 } else { 1 }) {
         if round > 0 {
             tokio::time::sleep(Duration::from_millis(options.interval_ms)).await;
         }

@@ -221,12 +221,9 @@ impl Source {
             Wanted::Nothing | Wanted::Alerts => self.members.close(),
             Wanted::Clients => details.clients = Some(self.members.clients(all, login).await),
             Wanted::Partitions => details.partitions = Some(self.members.partitions(all, login).await),
-            Wanted::Files(node) => {
-                // Before the first answer, the dashboard knows no node.
-                let first = snapshot.nodes.nodes.first().filter(|_| node.is_empty());
-                let node = first.map_or(node, |row| &row.id);
-                details.files = Some(self.members.files(all, node, login).await);
-            }
+            // Before the first answer, the dashboard has selected no node.
+            Wanted::Files(node) if node.is_empty() => {}
+            Wanted::Files(node) => details.files = Some(self.members.files(all, node, login).await),
             Wanted::SlowLog => details.slow = Some(self.members.slow(all, login).await),
             Wanted::Load { by_minute } => {
                 let load = &mut self.load[usize::from(*by_minute)];

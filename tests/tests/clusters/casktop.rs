@@ -39,6 +39,19 @@ fn one_frame_shows_every_node_and_every_screen_fits() {
         }
         let store = casktop(&["--addr", &addr, "--screen", "store"]).await?.success()?;
         ensure!(store.contains(".data") && store.contains("active"), "no data file is shown:\n{store}");
+        // Values of several sizes make the stores differ.
+        for key in 0..8 {
+            client.set(&format!("large:{key}"), &"v".repeat(100_000 << (key % 4))).await?;
+        }
+        let size = async |rounds| {
+            let frame =
+                casktop(&["--addr", &addr, "--screen", "store", "--rounds", rounds]).await?.success()?;
+            let title = frame.lines().find(|line| line.contains("Store of")).unwrap_or_default();
+            let size = title.split(", ").nth(1).and_then(|it| it.split(' ').next()).unwrap_or_default();
+            anyhow::Ok(size.parse::<f64>()?)
+        };
+        let [first, later] = [size("1").await?, size("3").await?];
+        ensure!((first / later - 1.0).abs() < 0.05, "the first frame has {first}, and a later one {later}");
         Ok(())
     });
 }
