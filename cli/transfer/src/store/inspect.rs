@@ -106,9 +106,9 @@ fn verdict(found: &Inspection, verify: bool) -> String {
         total => format!("{} places", count(total)),
     };
     match found.opens_damaged {
-        true => format!("{places}; a node refuses to start with it"),
+        true => format!("{places}; a node that starts with it must restore its keys from other copies"),
         false if found.damage_total > 0 => {
-            format!("{places}; opening the store succeeds, reading these records fails")
+            format!("{places}; opening the store succeeds, reading a damaged record fails")
         }
         false => places,
     }
@@ -268,7 +268,7 @@ mod tests {
         let text = text(&damaged(), true);
         for part in [
             "/s/0000000007.data at byte 36, 50 bytes: its checksum is wrong; keys \"k\\xff\" (as it reads)",
-            "1 place; opening the store succeeds, reading these records fails",
+            "1 place; opening the store succeeds, reading a damaged record fails",
             "25.0%",
             "remove it; opening the store then writes a new one",
         ] {
