@@ -220,7 +220,10 @@ class Callgrind:
         tool = f"valgrind --tool=callgrind --fair-sched=yes --instr-atstart=no --callgrind-out-file={self.folder}/counts"
         if isinstance(program, Path):
             marker = "caskade_frontend::resp::commands::memory::lolwut"
-            under = f"env LD_PRELOAD={clock} {tool}" + f" --dump-before={marker}" * is_marked
+            # Its periodic tasks follow the clock, and would count for a third of what the requests do.
+            periodic = "--toggle-collect=<caskade_base::supervise::Supervisor>::watch_part::{closure#0}"
+            under = f"env LD_PRELOAD={clock} {tool} {periodic} --collect-atstart=yes"
+            under += f" --dump-before={marker}" * is_marked
             # The node is about 50 times slower than usual, and must keep its lease.
             flags += " --sync never --lease-ms 60000 --request-timeout-ms 60000"
             self.node = Cluster(stack, program, 1, flags, under=under.split()).servers()

@@ -30,6 +30,7 @@ BURST_SYNCS_MAX = 100
 LOOP = "for _ = 1, ARGV[1] do end return redis.call('GET', KEYS[1])"
 ADD_JOB = "local id = redis.call('INCR', KEYS[1]) return redis.call('SET', KEYS[1] .. id % 100, id)"
 WORKERS = 16
+SMALL_ELEMENTS = 50
 
 
 def syncs_of(cluster: Cluster) -> list[int]:
@@ -160,20 +161,46 @@ def instructions_of_job(counter: Callgrind, jobs: int) -> float:
         return net_count(counter, work) / (ids[-1] - ids[0])
 
 
-@case("cc", "valgrind", "node:bullmq", elements=500, jobs=1)
-def request_instructions(run: Run, *, elements: int = 100_000, jobs: int = 300) -> None:
-    """Thousands of instructions for a request on one node, in a database that is kept together."""
-    counter = Callgrind(run.stack, run.caskd, TOGETHER)
+def instructions_of_requests(counter: Callgrind, elements: int) -> Iterator[tuple[str, float]]:
+    """Yields the counts of requests in pipelines of four."""
     connection = counter.node.connect()
-    for first in range(0, elements, 200):
-        numbers = range(first, first + 200)
-        connection.ask("HSET", "hash", *itertools.chain(*((f"element:{it}", it) for it in numbers)))
-        connection.ask("ZADD", "set", *itertools.chain(*((it, f"element:{it}") for it in numbers)))
-    run.table("request", "instructions")
-    names = [f"element:{number}" for number in random.Random(0).sample(range(elements), elements // 50)]
-    for words in ("HGET", "hash"), ("ZRANK", "set"), ("GET",), ("INCR",):
-        # The first pass fills the caches, and outlasts the compaction of the loaded elements.
-        counter.count(partial(list, map(partial(connection.ask, *words), names)))
-        count = net_count(counter, partial(list, map(partial(connection.ask, *words), names)))
-        run.row(words[0], f"{count / len(names) / 1000:,.1f}")
-    run.row("a BullMQ job", f"{instructions_of_job(counter, jobs) / 1000:,.0f}")
+    for key, size in ("small", SMALL_ELEMENTS), ("large", elements):
+        for first in range(0, size, SMALL_ELEMENTS):
+            numbers = range(first, first + SMALL_ELEMENTS)
+            connection.ask("HSET", f"{key}:hash", *itertools.chain(*((f"element:{it}", it) for it in numbers)))
+            connection.ask("ZADD", f"{key}:set", *itertools.chain(*((it, f"element:{it}") for it in numbers)))
+    digest = connection.ask("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])")
+    requests: dict[str, Callable[[int], Command]] = {
+        "GET": lambda it: ("GET", it),
+        "INCR": lambda it: ("INCR", it),
+        "a short script with one write": lambda it: ("EVALSHA", digest, 1, it),
+        "HGET of a small hash": lambda it: ("HGET", "small:hash", f"element:{it % SMALL_ELEMENTS}"),
+        "ZRANK of a small set": lambda it: ("ZRANK", "small:set", f"element:{it % SMALL_ELEMENTS}"),
+        f"HGET among {elements:,}": lambda it: ("HGET", "large:hash", f"element:{it}"),
+        f"ZRANK among {elements:,}": lambda it: ("ZRANK", "large:set", f"element:{it}"),
+        f"HSET among {elements:,}": lambda it: ("HSET", "large:hash", f"element:{it}", it + 1),
+        f"ZADD among {elements:,}": lambda it: ("ZADD", "large:set", it * 7919 % elements, f"element:{it}"),
+    }
+    draws = random.Random(0)
+    pipelines = max(1, elements // 200)
+
+    def send(request: Callable[[int], Command]) -> None:
+        for _ in range(pipelines):
+            connection.ask_all(*(request(draws.randrange(elements)) for _ in range(4)))
+
+    for label, request in requests.items():
+        # The first passes fill the caches, and outlast the compaction of the loaded elements.
+        send(request)
+        send(request)
+        yield label, net_count(counter, partial(send, request)) / (4 * pipelines)
+
+
+@case("cc", "valgrind", "redis-server-8", "node:bullmq", elements=200, jobs=1)
+def request_instructions(run: Run, *, elements: int = 100_000, jobs: int = 300) -> None:
+    """Thousands of instructions for a request on one node, in a database that is kept together, beside Redis 8."""
+    sides = [Callgrind(run.stack, program, TOGETHER) for program in (run.before or "redis-server-8", run.caskd)]
+    run.table("request", "before" if run.before else sides[0].node.name, "Caskade")
+    counts = zip(*(instructions_of_requests(side, elements) for side in sides), strict=True)
+    for (label, theirs), (_, ours) in counts:
+        run.row(label, f"{theirs / 1000:,.1f}", f"{ours / 1000:,.1f}")
+    run.row("a BullMQ job", *(f"{instructions_of_job(side, jobs) / 1000:,.0f}" for side in sides))
