@@ -205,12 +205,13 @@ def instructions(run: Run, program: Path, flags: str, keys: int) -> list[float]:
         client = counter.node.connect()
 
         def send(commands: list[Command]) -> None:
-            for batch in itertools.batched(commands, 50):
-                client.ask_all(*batch)
+            # In longer pipelines, the growth of the buffers varies by a tenth of the count.
+            for first in range(0, len(commands), 4):
+                client.ask_all(*commands[first : first + 4])
 
         def count(commands: list[Command]) -> float:
             send(commands)
-            return counter.count(lambda: send(commands)) / len(commands)
+            return min(counter.count(lambda: send(commands)) for _ in range(3)) / len(commands)
 
         writes: list[list[Command]] = [list(sessions), list(orders(keys))]
         send(writes[0] + writes[1])
