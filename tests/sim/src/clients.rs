@@ -483,7 +483,7 @@ async fn submit_in_order(node: Arc<Node>, requests: Vec<Request>) {
     }
 }
 
-/// Adds to a sum as the node runs a script at once. If it cannot, a plain write takes the place of the driver.
+/// Adds to a sum as the node runs a script at once. If it cannot, a plain write replaces the driver.
 async fn add_by_script(node: &Node, key: &Bytes, n: i64) -> Result<Outcome, Failure> {
     let operation = Operation { key: key.clone(), action: Action::Add(n) };
     let run = |workspace: &mut Workspace| {

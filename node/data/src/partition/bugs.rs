@@ -129,7 +129,7 @@ caskade_engine::planted_bugs! {
         UnlockedWriteIgnoresLimit,
         /// R23: a pipeline's message is lost beside scripts that need no locks.
         UnlockedGroupTakesMessages,
-        /// R23: a script follows a piece that its primary has taken back within the same term.
-        PieceAfterRefusedPiece,
+        /// R23: a script runs behind a piece whose write has timed out, if the term is still the same.
+        PieceAfterFailedPiece,
     }
 }

@@ -1,5 +1,5 @@
-//! Serves the transactions that this node evaluates without locks, outside the mutex of their partition. Pure:
-//! no I/O, no clock.
+//! Serves the transactions that this node evaluates without locks, outside the mutex of their partition.
+//! Pure: no I/O, no clock.
 //!
 //! Invariant (rule R39): such a transaction takes effect when its primary compares its keys, and only if all
 //! have the records that it has read, and none is locked.

@@ -328,10 +328,11 @@ async fn new_primary_executes_what_it_sent_to_the_former_one_before_scripts_read
     state.epoch += 1;
     plane.follow(Arc::new(state), 1);
     let key = [Bytes::from_static(b"sum")];
-    assert!(plane.newest(&key).is_none(), "a script would not see the write before it");
+    let runs_at_once = || crate::Workspace::new(&plane.driver()).lock().begin_at_once(&key);
+    assert!(!runs_at_once(), "a script would not see the write before it");
     answer(done, &Answer::NotPrimary { epoch: 0 });
     assert_eq!(first.await.unwrap(), sum(1));
-    assert!(plane.newest(&key).is_some());
+    assert!(runs_at_once());
     assert_eq!(add(&plane, 2).await.unwrap(), sum(3));
     assert!(asked.is_empty());
 }

@@ -83,6 +83,27 @@ impl Default for Trace {
     }
 }
 
+impl Trace {
+    /// Reads a key without locks, and returns the operation that confirms this read.
+    fn read_as_script(
+        &self,
+        now: &Conditions,
+        reply: &str,
+        args: &mut ArgumentConsumer<'_>,
+        out: &mut String,
+    ) -> Fallible<Option<Operation>> {
+        let key = bytes(&positional(args, "the key")?);
+        let Some(entries) = self.primary.read_unlocked(&self.node, now, std::slice::from_ref(&key)) else {
+            return Ok(None);
+        };
+        writeln!(out, "{reply} sees {:?}", entries[0].as_ref().map(|entry| &entry.value))?;
+        let read = vec![(key.clone(), entries[0].as_ref().map_or(0, |entry| entry.version))];
+        let follows_term = args.take_key("follows").map(str::parse).transpose()?;
+        let evaluated = Evaluated { read, follows_term, ..Evaluated::default() };
+        Ok(Some(Operation { key, action: Action::Evaluated(Box::new(evaluated)) }))
+    }
+}
+
 impl Runner for Trace {
     type Command = Command;
 
@@ -124,19 +145,10 @@ impl Runner for Trace {
                 self.node.lease_ends = args.take_key("lease-ends").is_some();
                 self.node.lost_lease.set(false);
                 let operation = match name {
-                    "script-reads" => {
-                        let key = bytes(&positional(&mut args, "the key")?);
-                        let keys = std::slice::from_ref(&key);
-                        let Some(entries) = self.primary.read_unlocked(&self.node, &now, keys) else {
-                            return Ok(format!("{reply} has to read by an operation\n"));
-                        };
-                        let values = Vec::from_iter(entries.iter().flatten().map(|entry| &entry.value));
-                        writeln!(out, "{reply} sees {values:?}")?;
-                        let read = vec![(key.clone(), entries[0].as_ref().map_or(0, |it| it.version))];
-                        let follows_term = args.take_key("follows").map(str::parse).transpose()?;
-                        let evaluated = Evaluated { read, follows_term, ..Evaluated::default() };
-                        Operation { key, action: Action::Evaluated(Box::new(evaluated)) }
-                    }
+                    "script-reads" => match self.read_as_script(&now, &reply, &mut args, &mut out)? {
+                        Some(operation) => operation,
+                        None => return Ok(format!("{reply} has to read by an operation\n")),
+                    },
                     name => operation(name, &mut args)?,
                 };
                 out += &match self.primary.execute(&self.node, &now, &operation, reply) {

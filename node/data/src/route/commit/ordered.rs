@@ -60,7 +60,7 @@ impl Ordered {
     /// Returns whether it has ended without being published. Its sequence may go on all the same.
     pub(crate) fn has_failed(&self) -> bool {
         self.known_fate().is_some_and(|fate| fate != Fate::Published)
-            && !DataBug::PieceAfterRefusedPiece.is_planted()
+            && !DataBug::PieceAfterFailedPiece.is_planted()
     }
 
     fn known_fate(&self) -> Option<Fate> {

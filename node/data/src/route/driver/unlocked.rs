@@ -40,8 +40,8 @@ pub struct Committed {
 }
 
 impl Workspace {
-    /// Reads the declared keys of runs without locks. Returns the id of their attempt; `None` unless this node
-    /// has the keys at hand.
+    /// Reads the declared keys of runs without locks. Returns the id of their attempt; `None` unless this
+    /// node has the keys at hand.
     fn read_declared(&mut self, keys: &[Bytes]) -> Option<TransactionId> {
         let inputs = &mut self.inputs;
         inputs.is_unlocked = true;

@@ -62,7 +62,7 @@ pub(super) async fn scripts_race_with_commands(rng: &mut StdRng, traces: &Traces
 }
 
 pub(super) async fn scripts_store_their_time(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
-    const STORE: &str = "local time = redis.call('TIME') local us = string.format('%s%06d', time[1], time[2]) \
+    const STORE: &str = "local now = redis.call('TIME') local us = string.format('%s%06d', now[1], now[2]) \
                          redis.call('SET', KEYS[1], us) return us";
     let (cluster, tag, [primary, _]) = cluster_with_tag(rng, traces).await?;
     for shift_ms in 0..2 * SHIFT_MS {
@@ -105,34 +105,40 @@ pub(super) async fn scripts_fill_a_limited_database(rng: &mut StdRng, traces: &T
     demand(matches!(keys, Reply::Int(5..=12)), || format!("100 KB hold {keys:?} values of 10 KB"))
 }
 
-pub(super) async fn message_follows_scripts(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
+pub(super) async fn message_follows_a_script(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
     let (cluster, tag, [primary, _]) = cluster_with_tag(rng, traces).await?;
     let mut listener = cluster.site.connect_steadily(primary)?;
     listener.ask("SUBSCRIBE news").await;
     let script = eval("return redis.call('INCR', KEYS[1])", &format!("1 {tag}"));
-    let commands = [vec![script.clone(), script], lines("PUBLISH news two")].concat();
+    let commands = [lines("MULTI"), vec![script], lines("PUBLISH news two; EXEC")].concat();
     let replies = cluster.site.connect_steadily(primary)?.exchange(&commands).await;
     let message = listener.replies(1).await;
     let has_arrived = message.first().is_some_and(|it| it.texts().last() == Some(&"two"));
-    demand(has_arrived && replies == [1, 2, 1].map(Reply::Int), || format!("{replies:?} and {message:?}"))
+    demand(has_arrived, || format!("after {replies:?}, the subscriber gets {message:?}"))
 }
 
-pub(super) async fn script_follows_one_that_finds_no_room(
+pub(super) async fn script_follows_one_that_times_out(
     rng: &mut StdRng,
     traces: &Traces,
 ) -> Result<(), String> {
     let cluster = SceneCluster::form(rng, traces, 1, Settings::default()).await?;
-    let script = |key: &str| [eval(&format!("{}return redis.call('INCR', KEYS[1])", WAYS[1]), key)];
+    let script =
+        |command: &str| [eval(&format!("{}return redis.call('{command}', KEYS[1])", WAYS[1]), "1 {q}")];
     let mut wire = cluster.site.connect_steadily(0)?;
-    wire.exchange(&script("1 {q}first")).await;
-    sleep_ms(1_000).await;
-    cluster.apply(&[Fault::WriteFindsNoRoom(0)]);
-    wire.send(&script("1 {q}refused"));
-    // It arrives during the run of the other one.
-    sleep_ms(1).await;
-    wire.send(&script("1 {q}behind"));
-    let replies = wire.replies(2).await;
-    let behind = cluster.ask(0, "EXISTS {q}behind").await?;
-    let are_refused = replies.len() == 2 && replies.iter().all(|reply| reply.code().is_some());
-    demand(are_refused && behind == Reply::Int(0), || format!("the scripts get {replies:?}"))
+    wire.exchange(&script("INCR")).await;
+    cluster.apply(&[Fault::HungDisk(0, true)]);
+    // A queue orders three commits, so the last script waits until they have timed out.
+    for command in ["INCR", "INCR", "INCR", "DEL"] {
+        wire.send(&script(command));
+        sleep_ms(10).await;
+    }
+    sleep_ms(10_000).await;
+    cluster.apply(&[Fault::HungDisk(0, false)]);
+    let replies = wire.replies(4).await;
+    let codes = Vec::from_iter(replies.iter().filter_map(Reply::code));
+    demand(codes == ["UNKNOWN", "UNKNOWN", "UNKNOWN", "TRYAGAIN"], || {
+        format!("the scripts get {replies:?}")
+    })?;
+    let count = cluster.ask(0, "GET {q}").await?;
+    demand(count != Reply::Nil, || "the last script has deleted the key".to_owned())
 }
