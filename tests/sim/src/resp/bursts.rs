@@ -22,7 +22,7 @@ const BURST_SYNCS: u64 = 40;
 const MOMENT: Duration = Duration::from_millis(80);
 /// Its undeclared key takes it to the driver.
 const COUNT: &str = "redis.call('EXISTS', KEYS[1] .. 'x') return redis.call('INCR', KEYS[1])";
-/// Takes a script under locks, if its undeclared key is present.
+/// Takes a script under locks, if its undeclared key is present and no run at once has found that key.
 const LOCKING: &str = "redis.call('TIME') ";
 const READ: &str = "redis.call('EXISTS', KEYS[1] .. 'x') return redis.call('GET', KEYS[1])";
 const ANNOUNCE: &str = "return redis.call('PUBLISH', 'news', redis.call('INCR', KEYS[1]))";
@@ -102,6 +102,10 @@ async fn hung_disk(stage: &Stage, way: &str) -> Result<(), String> {
     let connect = || stage.site.connect_steadily(node);
     let mut wires =
         [connect()?, connect()?, connect()?, connect()?, connect()?, subscriber(stage, "news").await?];
+    // The first calls of a script run at once, and so find its undeclared key.
+    for _ in 0..8 {
+        wires[4].exchange(&[script(READ, &read)]).await;
+    }
     stage.apply(&Fault::HungDisk(node, true));
     let before = stage.counts().commits;
     for _ in 0..8 {
