@@ -176,7 +176,8 @@ impl FileTable {
     pub(super) fn read_packed(&self, file: &Arc<DataFile>, at: Location) -> Result<Stored, ReadError> {
         self.with_content(file, |content| {
             content.prepare();
-            let (len, mut bytes) = (content.narrowed(file, at).len, Vec::new());
+            let len: u32 = content.narrowed(file, at).len;
+            let mut bytes: Vec<u8> = Vec::new();
             let read = self.read_bytes(file, at.offset, len, &mut bytes);
             Ok(read.and_then(|()| Stored::verify(file, content.unpacker.as_deref(), at.offset, bytes.into())))
         })?

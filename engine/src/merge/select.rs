@@ -172,10 +172,6 @@ pub(super) fn needing_no_hint(core: &Core) -> Vec<u64> {
     due.filter(|file| file.lacks_hint()).take_while(is_within_limit).map(|file| file.id).collect()
 }
 
-fn is_free(file: &&Arc<DataFile>) -> bool {
-    file.may_merge()
-}
-
 fn due_files(core: &Core, due: Due, packs: Packs) -> Vec<Candidate> {
     if !core.merges.kept_states.is_known() {
         return Vec::new();
@@ -192,7 +188,7 @@ fn due_files(core: &Core, due: Due, packs: Packs) -> Vec<Candidate> {
         Due::AnyDead { below, up_to } => file.id < if file.kind == FileKind::Log { below } else { up_to + 1 },
         Due::ByTriggers => true,
     };
-    let free = files.iter().filter(is_free).filter(is_meant);
+    let free = files.iter().filter(|file| file.may_merge()).filter(is_meant);
     let all: Vec<Candidate> = free.clone().map(candidate).collect();
     let mut due_files: Vec<Candidate> = match due {
         // A healed file has no dead bytes if only a copy of its dictionary was damaged.
@@ -214,8 +210,9 @@ fn reach_in_the_way(core: &Core, files: &[Arc<DataFile>], waiting: &[(u64, u64)]
         return None;
     }
     // The copies of needed records would have the same reach.
-    let free =
-        Vec::from_iter(files.iter().filter(is_free).filter(|file| needed_bytes(core, file) == 0).cloned());
+    let free = Vec::from_iter(
+        files.iter().filter(|file| file.may_merge() && needed_bytes(core, file) == 0).cloned(),
+    );
     let staying = reach_of_others(core, &free).min(core.log.settled_below());
     let freed = waiting.iter().filter(|(bound, _)| *bound < staying);
     let highest = freed.clone().map(|(bound, _)| *bound).max()?;

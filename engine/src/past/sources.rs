@@ -136,8 +136,12 @@ impl<'a> Sources<'a> {
                 if let Some(standing) = Standing::of(entry.era, era) {
                     let HintEntry { offset, len, .. } = *entry;
                     let is_head = entry.user_flags & crate::HEAD != 0;
-                    let (source, plain_len) = (Arc::clone(source), entry.plain_len());
-                    show(Place { source, offset, len, plain_len, is_head }, entry, standing);
+                    let plain_len: u32 = entry.plain_len();
+                    show(
+                        Place { source: Arc::clone(source), offset, len, plain_len, is_head },
+                        entry,
+                        standing,
+                    );
                 }
             };
             if let Some(mut rest) = source.section.as_deref() {

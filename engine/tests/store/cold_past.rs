@@ -179,7 +179,8 @@ fn spools_have_the_former_records_of_packed_files() {
     let harmed = Harmed::with(5, Options { compression: Compression::On, ..Options::new("/store") });
     assert!(harmed.store.stats().saved_bytes > 0);
     let plain = Harmed::new(5);
-    let (changed, former) = (plain.walk(true, || ()), plain.bequeath(&plain.partitions, true, || ()));
+    let changed = plain.walk(true, || ());
+    let former = plain.bequeath(&plain.partitions, true, || ());
     assert!(harmed.reads_of(|| assert!(harmed.walk(true, || ()) == changed)) <= KEYS / 20);
     let reads = harmed.reads_of(|| assert!(harmed.bequeath(&plain.partitions, true, || ()) == former));
     assert!(reads <= KEYS / 20, "{reads}");

@@ -104,7 +104,8 @@ fn complete_merge_packs_and_unpacks_and_changes_no_figure_of_the_users_bytes() {
     let figures = |store: &Store| {
         (store.partition_stats(partition()), store.client_stats(partition()), store.record_bytes(&key(7)))
     };
-    let (before, plain_bytes) = (figures(&store), store.stats().disk_bytes);
+    let before = figures(&store);
+    let plain_bytes = store.stats().disk_bytes;
     assert_eq!(store.merge().unwrap().files, 1);
     let stats = store.stats();
     assert!(stats.disk_bytes < plain_bytes / 2, "{stats:?}");
@@ -359,7 +360,8 @@ fn one_whole_dictionary_serves_all_records_and_without_any_they_heal_from_anothe
     let (id, path) = only_file(&store);
     store.close().unwrap();
     for (first, second) in [(true, false), (false, true), (true, true)] {
-        let (disk, mut bytes) = (sound.killed(), sound.read_file(&path).unwrap());
+        let disk = sound.killed();
+        let mut bytes = sound.read_file(&path).unwrap();
         let end = bytes.len();
         bytes[IN_DICTIONARY] ^= u8::from(first);
         bytes[end - IN_DICTIONARY] ^= u8::from(second);

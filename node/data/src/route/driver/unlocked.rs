@@ -79,7 +79,9 @@ impl Workspace {
         // Its connection orders it by the keys that it declares.
         let found = Vec::from_iter(self.inputs.used_guesses.drain(..));
         let committed = (has_ended && found.is_empty()).then(|| self.commit_unlocked(None)).flatten();
-        committed.iter().for_each(|_| self.inputs.driver.shared().note_uses(self.inputs.keys.keys()));
+        if committed.is_some() {
+            self.inputs.driver.shared().note_uses(self.inputs.keys.keys());
+        }
         self.release();
         committed.ok_or(found)
     }

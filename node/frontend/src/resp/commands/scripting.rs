@@ -443,7 +443,8 @@ impl Job {
         ended: &OnceLock<Void>,
     ) -> Option<Result<Reply, Void>> {
         if !workspace.lock().wants_thread() {
-            let (began, reply) = (Instant::now(), self.run_here(Habit::SlowInDriver));
+            let began: Instant = Instant::now();
+            let reply: Option<Result<Reply, Void>> = self.run_here(Habit::SlowInDriver);
             if began.elapsed() > SHORT_RUN {
                 // Otherwise the other clients of this thread would wait for the whole group.
                 tokio::task::yield_now().await;
