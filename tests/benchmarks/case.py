@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from .delays import SlowLinks
-from .load import Figures, measure, medians
+from .load import Figures, measure, median_round
 from .processes import Failure, output
 from .servers import (
     ROUTABLE,
@@ -173,8 +173,8 @@ class Run:
         return self.ratios(label, list(zip(fastest, results[-1], strict=True)))
 
     def ratios(self, label: str, rounds: Sequence[tuple[Figures, Figures]]) -> float:
-        """Prints a row with the medians of two sides and of the rounds' ratios. Returns the ratio of throughputs."""
-        cpu, throughput = medians([ours.cpu_us / theirs.cpu_us, ours.per_s / theirs.per_s] for theirs, ours in rounds)
-        sides = (Figures(*medians(side)) for side in zip(*rounds, strict=True))
-        self.row(label, *sides, f"{cpu:.2f}", f"{throughput:.2f}")
+        """Prints a row with the round whose ratio of throughputs is the median, and returns that ratio."""
+        theirs, ours = median_round(rounds, lambda it: it[1].per_s / it[0].per_s)
+        throughput = ours.per_s / theirs.per_s
+        self.row(label, theirs, ours, f"{ours.cpu_us / theirs.cpu_us:.2f}", f"{throughput:.2f}")
         return throughput

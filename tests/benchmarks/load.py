@@ -7,9 +7,10 @@ import select
 import statistics
 import subprocess
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import itemgetter
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from .client import Command, encode, error_in
 from .processes import START_S_MAX, Failure, output, spawn
@@ -22,6 +23,8 @@ VALUE = "x" * 64
 # A fill sends this much before it reads the replies, so that no command waits long enough to time out.
 CHUNK_BYTES = 256 << 10
 TURNS: Counter[tuple[object, ...]] = Counter()
+
+Round = TypeVar("Round", bound=Sequence[Any])
 
 
 class Figures(NamedTuple):
@@ -36,6 +39,12 @@ class Figures(NamedTuple):
 
 def medians(rounds: Iterable[Sequence[float]]) -> list[float]:
     return [statistics.median(column) for column in zip(*rounds, strict=True)]
+
+
+def median_round(rounds: Iterable[Round], ratio: Callable[[Round], float] = itemgetter(-1)) -> Round:
+    """Returns the round with the median ratio. The medians of single cells would not agree with that of a ratio."""
+    ordered = sorted(rounds, key=ratio)
+    return ordered[(len(ordered) - 1) // 2]
 
 
 def name(number: int) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ..case import Run, case, span
 from ..client import Connection
-from ..load import VALUE, medians, pipe, rate_in, strings
+from ..load import VALUE, median_round, pipe, rate_in, strings
 from ..processes import Failure, spawn
 from ..servers import Servers
 
@@ -82,7 +82,7 @@ def compare_probes(run: Run, node: Servers, rounds: int, size: int, keys: int, r
         results.append([[cached, cold, cold / cached] for cached, cold in zip(cached_ms, cold_ms, strict=True)])
     run.table("p99 of a cached key on", "beside cached reads", "beside cold reads", "ratio")
     for label, figures in zip(probed, zip(*results, strict=True), strict=True):
-        cached, cold, ratio = medians(figures)
+        cached, cold, ratio = median_round(figures)
         run.row(label, f"{cached:.2f} ms", f"{cold:.2f} ms", f"{ratio:.2f}")
 
 

@@ -6,7 +6,7 @@ import time
 
 from ..case import Run, case
 from ..delays import SlowSyncs
-from ..load import CLIENTS, Figures, Jobs, medians
+from ..load import CLIENTS, Figures, Jobs, median_round
 from ..processes import Failure
 from ..servers import Servers
 
@@ -61,7 +61,9 @@ def jobs(
     of_three = []
     for library in libraries:
         results = [[measure(library, side, warm_up, seconds) for side in sides] for _ in range(rounds)]
-        figures = [medians([*it[side], it[side].per_s / it[0].per_s] for it in results) for side in range(len(sides))]
+        # The row has two ratios, so their product selects its round.
+        chosen = median_round(results, lambda it: it[1].per_s * it[2].per_s / it[0].per_s ** 2)
+        figures = [(*it, it.per_s / chosen[0].per_s) for it in chosen]
         redis, one, three = ([f"{rate:,.0f}/s, {cpu_us:,.0f} µs", f"{ratio:.2f}"] for cpu_us, rate, ratio in figures)
         run.row(": ".join(LIBRARIES[library][:2]), redis[0], *one, *three)
         of_three.append(f"{LIBRARIES[library][0]} {figures[-1][-1]:.1f}")

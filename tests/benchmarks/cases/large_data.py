@@ -6,7 +6,7 @@ import statistics
 import time
 
 from ..case import Run, case
-from ..load import fill, medians
+from ..load import fill, median_round, medians
 from ..processes import Failure, memory_bytes, new_folder, output, wait_for
 from ..servers import Cluster
 
@@ -101,7 +101,7 @@ def join(run: Run, *, rounds: int = 5, keys: int = 1_000_000, seconds: float = 6
         run.stack.close()
     run.table("", "three nodes: p99, rate", "four nodes: p99, rate", "p99", "throughput")
     for label, results in rows.items():
-        figures = medians([*it, it[2] / it[0], it[3] / it[1]] for it in results)
+        figures = median_round(([*it, it[2] / it[0], it[3] / it[1]] for it in results), lambda it: it[-2])
         run.row(label, *"{:,.0f} µs, {:,.0f}/s|{:,.0f} µs, {:,.0f}/s|{:.2f}|{:.2f}".format(*figures).split("|"))
 
 
@@ -128,7 +128,7 @@ def large_join(run: Run, *, rounds: int = 5, mebibytes: int = 5000) -> None:
         cluster.caskctl("wait healthy")
         results.append([device / 1e6, joined / 1e6, joined / device])
         run.stack.close()
-    device, joined, ratio = medians(results)
+    device, joined, ratio = median_round(results)
     run.table("", "disk", "Caskade", "throughput")
     run.row("join", f"{device:.0f} MB/s", f"{joined:.0f} MB/s", f"{ratio:.2f}")
 

@@ -8,7 +8,7 @@ import time
 
 from ..case import Run, case, span
 from ..client import Connection
-from ..load import CLIENTS, RAND, VALUE, medians
+from ..load import CLIENTS, RAND, VALUE, median_round
 from ..processes import Failure, spawn, wait_for
 
 BULLMQ = ["node", str(CLIENTS / "queues/bullmq_jobs.js")]
@@ -44,7 +44,7 @@ def bullmq(run: Run, *, rounds: int = 3, jobs: int = 20_000) -> None:
     results = [(rate(cluster.ports[0], 0), rate(cluster.ports[0], 1), rate(redis.ports[0], 0)) for _ in range(rounds)]
     run.table("database", "jobs", "ratio to Redis")
     for database, label in enumerate(("default", "kept together")):
-        per_s, ratio = medians([rates[database], rates[database] / rates[-1]] for rates in results)
+        per_s, ratio = median_round([rates[database], rates[database] / rates[-1]] for rates in results)
         run.row(label, f"{per_s:,.0f}/s", f"{ratio:.2f}")
 
 
@@ -83,7 +83,7 @@ def waiters(run: Run) -> None:
     """The time from the crash of each node of three until blocked clients of another node have their jobs."""
     run.table("killed node", f"all {WAITERS} workers have their job after")
     times_s = []
-    for victim, label in enumerate(("the first, which founded the cluster", "the second", "the third")):
+    for victim, label in enumerate(("the first, which created the cluster", "the second", "the third")):
         cluster = run.caskade(3)
         ports = [port for node, port in enumerate(cluster.ports) if node != victim]
         workers = [Connection(ports[0]) for _ in range(WAITERS)]

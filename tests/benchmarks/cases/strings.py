@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from ..case import Run, case, span
-from ..load import RAND, VALUE, Figures, measure, medians, pipe, strings
+from ..load import RAND, VALUE, Figures, measure, median_round, pipe, strings
 from ..processes import Failure, free_port, new_folder, output, spawn, wait_for
 from ..servers import ROUTABLE, Servers, start_memcached
 
@@ -175,6 +175,6 @@ def idle(run: Run, *, rounds: int = 5, seconds: float = 10.0) -> None:
         time.sleep(seconds)
         theirs, ours = ((it.cpu_s() - s) / seconds / len(it.pids) for it, s in zip(sides, before_s, strict=True))
         results.append([theirs, ours, ours / theirs])
-    theirs, ours, ratio = medians(results)
+    theirs, ours, ratio = median_round(results)
     run.table("", "before" if run.before else "Redis Cluster", "Caskade", "CPU")
     run.row("share of a core for each process", f"{theirs:.2%}", f"{ours:.2%}", f"{ratio:.2f}")

@@ -6,7 +6,7 @@ from typing import Any
 
 from ..case import Run, case
 from ..client import Command, Connection
-from ..load import medians, pipe
+from ..load import median_round, pipe
 from ..processes import Failure, memory_bytes, reset_peak
 from ..servers import Callgrind, Servers
 
@@ -77,7 +77,7 @@ def many_keys(run: Run, *, rounds: int = 3, keys: int = 1000) -> None:
             results.append([peer_ms, own_ms, own_ms / peer_ms])
             most_mib = max(most_mib, mib)
             both.wait_until_idle()
-        peer_ms, own_ms, ratio = medians(results)
+        peer_ms, own_ms, ratio = median_round(results)
         run.row(label, f"{peer_ms:.1f} ms", f"{own_ms:.1f} ms", f"{ratio:.1f}", f"{most_mib} MiB")
 
 

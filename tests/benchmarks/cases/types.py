@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ..case import Run, case, span
 from ..client import Command, Connection
-from ..load import RAND, measure, medians, name, pipe
+from ..load import RAND, measure, median_round, name, pipe
 from ..processes import RUN_S_MAX, Failure, memory_bytes, wait_until
 from ..servers import Servers
 
@@ -63,7 +63,7 @@ def collections(
     small = (adds(kind, f"{kind}:{name(key)}", SMALL_ELEMENTS) for kind in ADD for key in range(keys))
     large = (adds(kind, kind, elements) for kind in ADD)
     pipe(sides, itertools.chain(*small, *large, stream_adds("stream", elements)))
-    run.table("elements", "command", "Caskade", "ratio to Valkey", "ratio to Kvrocks", labels=2)
+    run.table("elements", "command", "Caskade", "Valkey", "ratio to Valkey", "Kvrocks", "ratio to Kvrocks", labels=2)
     for size, numbers, key, member in ((SMALL_ELEMENTS, keys, f":{RAND}", name(7)), (elements, elements, "", RAND)):
         ratios = []
         for words in loads(key, member):
@@ -74,9 +74,10 @@ def collections(
                 [measure(*side, *words, numbers=numbers).per_s for side in zip(sides, counts, strict=True)]
                 for _ in range(rounds)
             ]
-            own, to_valkey, to_kvrocks = medians([a, a / b, a / c] for a, b, c in rates)
-            run.row(f"{size:,}", words[0], f"{own:,.0f}/s", f"{to_valkey:.2f}", f"{to_kvrocks:,.2f}")
-            ratios.append(to_valkey)
+            own, *others = median_round(rates, lambda it: it[0] / it[1])
+            cells = (cell for other in others for cell in (f"{other:,.0f}/s", f"{own / other:,.2f}"))
+            run.row(f"{size:,}", words[0], f"{own:,.0f}/s", *cells)
+            ratios.append(own / others[0])
         run.headlines.append((f"collections of {size:,} elements", f"{span(ratios)} times Valkey, without pipelines"))
 
 
@@ -114,7 +115,7 @@ def busy(run: Run, *, rounds: int = 3, elements: int = 400_000, requests: int = 
             ours, theirs = (measure(side, run.requests(count), *words, numbers=numbers, flags=flags) for side in sides)
             written = (written_bytes(node) - before) / run.requests(count)
             results.append([ours.per_s, written, ours.cpu_us / theirs.cpu_us, ours.per_s / theirs.per_s])
-        rate, written, cpu, ratio = medians(results)
+        rate, written, cpu, ratio = median_round(results)
         run.row(label, f"{rate:,.0f}/s", f"{written:,.0f}", f"{cpu:.2f}", f"{ratio:.2f}")
         if written >= 1:
             node.wait_until_idle()

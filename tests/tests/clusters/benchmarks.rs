@@ -11,7 +11,7 @@ fn runner_writes_the_tables_of_one_build_and_keeps_results_through_a_failure() {
     with_own_nodes(LIMIT, async || {
         let mut python = tools::command("python3")?;
         python.current_dir(env!("CARGO_MANIFEST_DIR"));
-        python.args(["-B", "-m", "unittest", "benchmarks.test_runner"]);
+        python.args(["-B", "-m", "unittest", "benchmarks.test_runner", "benchmarks.test_ratios"]);
         run_for(python, LIMIT).await?.success()?;
         Ok(())
     });
