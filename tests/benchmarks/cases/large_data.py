@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import signal
 import statistics
 import time
 
@@ -17,21 +18,30 @@ BACKUP_FLOOR_KEYS = 1_000_000
 SEEDS = itertools.count(1)
 
 
+def restart_s(cluster: Cluster) -> float:
+    """Kills the only node, and returns the time from its start until it takes a write."""
+    cluster.stop(0, signal.SIGKILL)
+    began = time.monotonic()
+    cluster.start(0)
+    return time.monotonic() - began
+
+
 @case(keys=40_000)
 def memory(run: Run, *, keys: int = 8_000_000) -> None:
-    """The growth of one node's memory for each key of 16 bytes, with both kinds of index."""
+    """The growth of one node's memory for each key of 16 bytes, with both kinds of index, and its restart."""
     # The first keys also pay for buffers that grow only once. The writing of a hint file takes about 50 MiB
     # for a while, so the index must grow by several times as much; the ordered one does with fewer keys.
     first = keys // 16
-    run.table("`index`", f"memory with {first:,} keys", "keys at the end", "memory", "for each further key")
+    run.table("`index`", f"memory with {first:,} keys", "keys at the end", "memory", "for each further key", "restart")
     for index, last in (("hash", keys), ("ordered", keys * 3 // 8)):
-        node = run.caskade(1, f"--sync never --index {index}").servers()
+        cluster = run.caskade(1, f"--sync never --index {index}")
+        node = cluster.servers()
         sizes = []
         for numbers in (range(first), range(first, last)):
             fill(node, numbers, 16)
             sizes.append(memory_bytes(node.pids[0], "RssAnon"))
         each = f"{(sizes[1] - sizes[0]) / (last - first):.0f} bytes"
-        run.row(index, f"{sizes[0] >> 20} MiB", f"{last:,}", f"{sizes[1] >> 20} MiB", each)
+        run.row(index, f"{sizes[0] >> 20} MiB", f"{last:,}", f"{sizes[1] >> 20} MiB", each, f"{restart_s(cluster):.1f} s")
         run.headlines += [("memory of a node", f"about {each} for each further key")] if index == "hash" else []
         run.stack.close()
 
