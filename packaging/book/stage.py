@@ -11,7 +11,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 README = Path("README.md")
-DECISIONS = Path("docs/decisions/README.md")
 # The text and the file of a relative link.
 LINK = re.compile(r"\[([^\]]*)\]\(([^):#]+)(?:#[^)]*)?\)")
 
@@ -33,14 +32,10 @@ def summary() -> str:
     parts = re.findall(r"^\| (.+?) \| (\[.+) \|$", section, re.MULTILINE)
     if not parts:
         sys.exit(f'{README} has no table of pages under "Manual"')
-    lines = ["# Summary", "", f"[Getting started]({README})"]
+    lines = ["# Summary", "", f"[Overview]({README})"]
     for part, chapters in parts:
         lines += ["", f"# {part}", ""]
-        for title, page in links(chapters, README.parent):
-            lines.append(f"- [{title}]({page})")
-            if page == DECISIONS:
-                records = links(read(page), page.parent)
-                lines += [f"  - [{name}]({path})" for name, path in records if path.parent == page.parent]
+        lines += [f"- [{title}]({page})" for title, page in links(chapters, README.parent)]
     return "\n".join(lines) + "\n"
 
 
