@@ -1,39 +1,29 @@
-//! Runs the guides for operators: the commands of each page in their order, against real nodes, and compares
-//! the output that the page states.
+//! Runs the guides: the commands of each page in their order, against real nodes, and compares the output
+//! that the page states. [`page`] describes how a page marks its commands.
 //!
-//! A block `sh` has commands, and ends with code 0 or that of `exit=N`. A block `text` after it has lines
-//! that the commands print, in this order, among others. A word with letters and digits stands for any word:
-//! ids and sizes differ. A block `python` is a file, whose name is the comment in its first line.
+//! A test runs one or more parts of pages in one shell, in an empty home directory that has a clone at
+//! `~/caskade`. The programs must know the commands and flags of every block that no test runs.
 
+mod page;
 mod readme;
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use caskade_tests::tools::Tool;
+use anyhow::{Context, Result, ensure};
+use caskade_tests::tools::{self, Tool};
 use caskade_tests::{Program, Python, binary, with_limit, with_own_nodes};
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use self::page::{Step, blocks, steps};
 use super::migrate::MEMCACHED_TOOL;
 
-/// The pages that are run.
-const GUIDES: [&str; 8] = [
-    "docs/operating.md",
-    "docs/two-machines.md",
-    "docs/backup.md",
-    "docs/migrating.md",
-    "docs/applications.md",
-    "docs/production.md",
-    "docs/standby.md",
-    "docs/caches.md",
-];
-/// The heading of the operating guide before which its first cluster runs. Other pages continue from there.
-const AFTER_FIRST_CLUSTER: &str = "\n## Connect a client\n";
+/// Starts three protected nodes. Other pages continue from there.
+const CLUSTER: &str = "deploy.md#cluster";
 /// The programs that every page may run, besides those of Caskade.
 const BASE_PROGRAMS: [&str; 11] =
     ["base64", "cat", "cp", "date", "grep", "head", "mkdir", "mv", "rm", "sleep", "tail"];
@@ -44,35 +34,58 @@ const PAGE_MAX: Duration = Duration::from_secs(600);
 const MARK: &str = "@@ line ";
 
 #[test]
-fn operating_guide_does_what_it_states() {
-    let programs = ["awk", "prometheus", "promtool", "redis-cli"];
-    with_own_nodes(LIMIT, async || run_page(GUIDES[0], &programs).await);
+fn start_guide_does_what_it_states() {
+    with_own_nodes(LIMIT, async || {
+        let Some(unshare) = own_network()? else { return Ok(()) };
+        let steps = steps_of(&["start.md#start", "../README.md#undo", "start.md#stop"])?;
+        let shell = shell(&["ip", "redis-cli"])?;
+        let mut command = unshare;
+        command.arg(shell.path());
+        command.envs(shell.command().get_envs().filter_map(|(name, value)| Some((name, value?))));
+        compare(&steps, &run_script(command, &script("ip link set lo up", &steps)).await?)
+    });
 }
 
 #[test]
 fn two_machines_and_a_witness_continue_after_the_loss_of_any_one() {
-    with_own_nodes(LIMIT, async || run_page(GUIDES[1], &[]).await);
+    run(&["deploy.md#two-machines"], &[]);
+}
+
+#[test]
+fn operating_guide_does_what_it_states() {
+    let parts = [CLUSTER, "deploy.md#client", "monitoring.md#prometheus", "operate.md#tasks"];
+    run(&parts, &["awk", "prometheus", "promtool", "redis-cli"]);
+}
+
+#[test]
+fn security_guide_does_what_it_states() {
+    let changes = ["security.md#secret", "security.md#password", "security.md#certificates"];
+    run(&[[CLUSTER, "deploy.md#compression", "operate.md#stop"], changes].concat(), &[]);
+}
+
+#[test]
+fn failures_guide_does_what_it_states() {
+    run(&["failures.md#incidents"], &[]);
+}
+
+#[test]
+fn change_feed_guide_does_what_it_states() {
+    run(&["change-feed.md#watch"], &[]);
 }
 
 #[test]
 fn backup_guide_does_what_it_states() {
-    with_own_nodes(LIMIT, async || run_page(GUIDES[2], &[]).await);
+    run(&["backup.md#backup"], &[]);
 }
 
 #[test]
 fn migrating_guide_does_what_it_states() {
-    let programs = ["redis-server", "redis-cli", "memcached", MEMCACHED_TOOL, "gzip", "zcat"];
-    with_own_nodes(LIMIT, async || run_page(GUIDES[3], &programs).await);
+    run(&["migrate.md#migrate"], &["redis-server", "redis-cli", "memcached", MEMCACHED_TOOL, "gzip", "zcat"]);
 }
 
 #[test]
-fn standby_guide_does_what_it_states() {
-    with_own_nodes(LIMIT, async || run_page(GUIDES[6], &[]).await);
-}
-
-#[test]
-fn guide_to_caches_does_what_it_states() {
-    with_own_nodes(LIMIT, async || run_steps(&steps_on_first_cluster("docs/caches.md")?, &[]).await);
+fn guide_to_data_does_what_it_states() {
+    run(&[CLUSTER, "data.md#data"], &[]);
 }
 
 #[test]
@@ -81,15 +94,21 @@ fn programs_of_the_applications_guide_survive_the_loss_of_their_node() {
         let Some(python) = Python::with(&["redis~=6.4"]).await? else { return Ok(()) };
         let command = python.command(Path::new(""));
         let folder = Path::new(command.get_program()).parent().context("Python is in no folder")?;
-        let mut steps = steps_on_first_cluster(GUIDES[4])?;
-        steps[0].commands.push_str(&format!("\nPATH='{}':$PATH", folder.display()));
-        run_steps(&steps, &[]).await
+        let steps = steps_of(&[CLUSTER, "clients.md#python"])?;
+        run_on_loopback(&format!("PATH='{}':$PATH", folder.display()), &steps, &[]).await
     });
 }
 
 #[test]
-fn production_guide_does_what_it_states() {
-    with_own_nodes(LIMIT, async || run_steps(&steps_on_first_cluster(GUIDES[5])?, &[]).await);
+fn a_test_runs_each_marked_part_of_a_page() -> Result<()> {
+    let tests = include_str!("guides.rs");
+    for path in documents()? {
+        let name = path.file_name().context("no name")?.to_string_lossy();
+        for part in blocks(&fs::read_to_string(&path)?).into_iter().filter_map(|block| block.part) {
+            ensure!(tests.contains(&format!("{name}#{part}\"")), "no test runs {name}#{part}");
+        }
+    }
+    Ok(())
 }
 
 /// Begins a command line of a document. Some documents show the prompt.
@@ -98,24 +117,19 @@ const PROGRAMS: [&str; 3] = ["caskctl ", "caskd ", "casktop "];
 #[test]
 fn programs_know_the_commands_and_flags_in_all_documents() {
     with_limit(LIMIT, async || {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let mut checked = 0;
-        for folder in ["", "docs", "packaging"] {
-            for entry in fs::read_dir(root.join(folder))? {
-                let path = entry?.path();
-                let runs = GUIDES.iter().any(|guide| path.ends_with(guide));
-                if runs || path.extension().is_none_or(|extension| extension != "md") {
-                    continue;
-                }
-                for line in command_lines(&fs::read_to_string(&path)?) {
-                    let mut words = line.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
-                    let mut command = Command::new(binary(words.next().context("no program")?)?);
-                    // The parser reads what precedes this flag first, and stops at an unknown word.
-                    let output = command.args(words).arg("--help").output()?;
-                    let error = String::from_utf8_lossy(&output.stderr);
-                    ensure!(output.status.success(), "{}: {line}\n{error}", path.display());
-                    checked += 1;
-                }
+        for path in documents()? {
+            let blocks = blocks(&fs::read_to_string(&path)?);
+            // A test runs the other blocks, or compares them with the output.
+            let shown = blocks.iter().filter(|block| block.part.is_none());
+            for line in shown.flat_map(|block| command_lines(&block.text)) {
+                let mut words = line.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+                let mut command = Command::new(binary(words.next().context("no program")?)?);
+                // The parser reads what precedes this flag first, and stops at an unknown word.
+                let output = command.args(words).arg("--help").output()?;
+                let error = String::from_utf8_lossy(&output.stderr);
+                ensure!(output.status.success(), "{}: {line}\n{error}", path.display());
+                checked += 1;
             }
         }
         ensure!(checked > 40, "only {checked} commands were found");
@@ -123,16 +137,14 @@ fn programs_know_the_commands_and_flags_in_all_documents() {
     });
 }
 
-/// Returns the commands of Caskade's programs in the blocks of a document, without comments and pipes.
-fn command_lines(document: &str) -> Vec<String> {
-    let mut in_block = false;
-    let joined = document.replace("\\\n", " ");
+/// Returns the commands of Caskade's programs in a block, without comments and pipes.
+fn command_lines(block: &str) -> Vec<String> {
+    let joined = block.replace("\\\n", " ");
     let mut commands = Vec::new();
     for line in joined.lines().map(str::trim) {
-        in_block ^= line.starts_with("```");
         let line = line.strip_prefix("$ ").unwrap_or(line);
         // `call` sends whatever follows it to a node.
-        if in_block && PROGRAMS.iter().any(|program| line.starts_with(program)) && !line.contains(" call ") {
+        if PROGRAMS.iter().any(|program| line.starts_with(program)) && !line.contains(" call ") {
             let end =
                 [" #", " |", " &", " >", " <", ";", " ..."].iter().filter_map(|end| line.find(end)).min();
             commands.push(line[..end.unwrap_or(line.len())].to_owned());
@@ -141,84 +153,75 @@ fn command_lines(document: &str) -> Vec<String> {
     commands
 }
 
-/// A block of commands, and the lines that it must print.
-#[derive(Debug, Default)]
-struct Step {
-    /// The page and its line, counted from 1.
-    place: String,
-    commands: String,
-    code: String,
-    output: Vec<String>,
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 fn read(page: &str) -> Result<String> {
-    Ok(fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page))?)
+    fs::read_to_string(root().join(page)).with_context(|| format!("reading {page}"))
 }
 
-async fn run_page(page: &str, programs: &[&str]) -> Result<()> {
-    run_steps(&steps(page, &read(page)?)?, programs).await
-}
-
-/// Returns the steps that start the first cluster of the operating guide, and then those of `page`.
-fn steps_on_first_cluster(page: &str) -> Result<Vec<Step>> {
-    let guide = read(GUIDES[0])?;
-    let (start, _) = guide.split_once(AFTER_FIRST_CLUSTER).context("the operating guide lacks a heading")?;
-    Ok(steps(GUIDES[0], start)?.into_iter().chain(steps(page, &read(page)?)?).collect())
-}
-
-/// Runs steps, whose commands need `programs` besides [`BASE_PROGRAMS`].
-async fn run_steps(steps: &[Step], programs: &[&str]) -> Result<()> {
-    let shell = Tool::shell("bash", &[programs, &BASE_PROGRAMS].concat())?;
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let home = tempfile::tempdir()?;
-    let clone = home.path().join("caskade");
-    fs::create_dir_all(clone.join("target"))?;
-    symlink(binary("caskd")?.parent().context("no folder")?, clone.join("target/release"))?;
-    symlink(root.join("monitoring").canonicalize()?, clone.join("monitoring"))?;
-    let output = run_script(&shell, &script(steps), home.path()).await?;
-    let mut outputs = output.split(MARK).skip(1);
-    for step in steps {
-        let output = outputs.next().with_context(|| format!("{} did not run", step.place))?;
-        let is_last = outputs.clone().next().is_none();
-        ensure!(!is_last || output.contains("@@ end"), "{} failed:\n{output}", step.place);
-        let mut lines = output.lines();
-        for expected in &step.output {
-            let found = lines.any(|line| fits(expected, line));
-            ensure!(found, "{} does not print {expected:?}, but:\n{output}", step.place);
+/// Returns the paths of the pages that show commands to users.
+fn documents() -> Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for folder in ["", "docs", "packaging"] {
+        for entry in fs::read_dir(root().join(folder))? {
+            paths.push(entry?.path());
         }
     }
-    Ok(())
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    Ok(paths)
 }
 
-fn steps(page: &str, text: &str) -> Result<Vec<Step>> {
-    let mut steps: Vec<Step> = Vec::new();
-    let mut lines = text.lines().zip(1..);
-    while let Some((fence, line)) = lines.next() {
-        let Some(kind) = fence.strip_prefix("```") else { continue };
-        let block = lines.by_ref().map(|(line, _)| line).take_while(|line| *line != "```");
-        let block: Vec<String> = block.map(str::to_owned).collect();
-        let place = format!("{page}:{line}");
-        match (kind.split_once(" exit=").unwrap_or((kind, "0")), steps.last_mut()) {
-            (("sh", code), _) => {
-                steps.push(Step { place, commands: block.join("\n"), code: code.to_owned(), output: vec![] });
-            }
-            (("python", code), _) => {
-                let name = block.first().and_then(|line| line.strip_prefix("# "));
-                let name = name.with_context(|| format!("{place}: the first line names no file"))?;
-                let commands = format!("cat >{name} <<'END'\n{}\nEND", block.join("\n"));
-                steps.push(Step { place, commands, code: code.to_owned(), output: vec![] });
-            }
-            (("text", _), Some(step)) => step.output = block,
-            _ => bail!("{place}: a guide has only blocks `python` and `sh`, and `text` after them"),
-        }
+/// Returns the steps of `parts` in their order. Each is named as `PAGE#PART`, with a page of `docs/`.
+fn steps_of(parts: &[&str]) -> Result<Vec<Step>> {
+    let mut all = Vec::new();
+    for name in parts {
+        let (page, part) = name.split_once('#').context("a part is named as PAGE#PART")?;
+        let page = format!("docs/{page}");
+        let mut blocks = blocks(&read(&page)?);
+        blocks.retain(|block| block.part.as_deref() == Some(part));
+        all.extend(Step::from_blocks(&page, blocks).context(name.to_string())?);
     }
-    ensure!(!steps.is_empty(), "the page has no commands");
-    Ok(steps)
+    Ok(all)
 }
 
-/// Returns the page as one script. The addresses are those of a loopback network that only this test uses.
-fn script(steps: &[Step]) -> String {
-    let mut script = "exec 2>&1\nset -eu\n".to_owned();
+/// Runs `parts`, whose commands need `programs` besides [`BASE_PROGRAMS`].
+fn run(parts: &[&str], programs: &[&str]) {
+    with_own_nodes(LIMIT, async || run_on_loopback("", &steps_of(parts)?, programs).await);
+}
+
+/// Runs `set_up` and then `steps`, with the addresses of a loopback network that only this test uses.
+async fn run_on_loopback(set_up: &str, steps: &[Step], programs: &[&str]) -> Result<()> {
+    let shell = shell(programs)?;
+    let (high, low) = (rand::random_range(1..=254), rand::random_range(0..=254));
+    let network = format!("127.{high}.{low}.");
+    let output = run_script(shell.command(), &script(set_up, steps).replace("127.0.0.", &network)).await?;
+    compare(steps, &output.replace(&network, "127.0.0."))
+}
+
+fn shell(programs: &[&str]) -> Result<Tool> {
+    Tool::shell("bash", &[programs, &BASE_PROGRAMS].concat())
+}
+
+/// Returns the command that runs its arguments in a new network namespace, where the default ports are free.
+/// `None`: this machine permits none, and the test is reported as skipped.
+fn own_network() -> Result<Option<Command>> {
+    const FLAGS: [&str; 2] = ["--map-root-user", "--net"];
+    let unshare = Tool::find("unshare")?;
+    let trial = unshare.command().args(FLAGS).arg(unshare.path()).arg("--version").output()?;
+    if !trial.status.success() {
+        tools::skip(&format!("no network namespace: {}", String::from_utf8_lossy(&trial.stderr)));
+        return Ok(None);
+    }
+    let mut command = unshare.command();
+    command.args(FLAGS);
+    Ok(Some(command))
+}
+
+/// Returns the steps as one script.
+fn script(set_up: &str, steps: &[Step]) -> String {
+    let mut script = format!("exec 2>&1\nset -eu\nPATH=~/caskade/target/release:$PATH\n{set_up}\n");
     for Step { place, commands, code, .. } in steps {
         script.push_str(&format!("printf '\\n%s%s\\n' '{MARK}' {place}\n"));
         match code.as_str() {
@@ -229,21 +232,25 @@ fn script(steps: &[Step]) -> String {
             )),
         }
     }
-    script.push_str("printf '\\n@@ end\\n'\n");
-    let (high, low) = (rand::random_range(1..=254), rand::random_range(0..=254));
-    script.replace("127.0.0.", &format!("127.{high}.{low}."))
+    script + "printf '\\n@@ end\\n'\n"
 }
 
-/// Runs a script to its end, and returns its output. Then kills every process that it has started.
-async fn run_script(shell: &Tool, script: &str, home: &Path) -> Result<String> {
+/// Runs a script to its end by the command of a shell, and returns its output. Then kills every process that
+/// it has started.
+async fn run_script(mut shell: Command, script: &str) -> Result<String> {
+    let folder = tempfile::tempdir()?;
+    let home = folder.path();
+    let clone = home.join("caskade");
+    fs::create_dir_all(clone.join("target"))?;
+    symlink(binary("caskd")?.parent().context("no folder")?, clone.join("target/release"))?;
+    symlink(root().join("monitoring").canonicalize()?, clone.join("monitoring"))?;
     let file = home.join("script");
     fs::write(&file, script)?;
-    let mut command = shell.command();
     for (name, _) in std::env::vars_os().filter(|(name, _)| name != "PATH") {
-        command.env_remove(name);
+        shell.env_remove(name);
     }
-    command.arg(&file).current_dir(home).process_group(0).env("HOME", home);
-    let mut program = Program::start(command, &home.join("page"))?;
+    shell.arg(&file).current_dir(home).process_group(0).env("HOME", home);
+    let mut program = Program::start(shell, &home.join("page"))?;
     let ended = program.wait(PAGE_MAX).await;
     let group = i32::try_from(program.id()).ok().and_then(Pid::from_raw).context("no process id")?;
     // An error means that no process is left.
@@ -251,6 +258,22 @@ async fn run_script(shell: &Tool, script: &str, home: &Path) -> Result<String> {
     let output = program.output();
     ended.with_context(|| format!("its output:\n{output}"))?;
     Ok(output)
+}
+
+/// Checks that the script ran every step, and that each printed the lines of its page.
+fn compare(steps: &[Step], output: &str) -> Result<()> {
+    let mut outputs = output.split(MARK).skip(1);
+    for step in steps {
+        let output = outputs.next().with_context(|| format!("{} did not run:\n{output}", step.place))?;
+        let is_last = outputs.clone().next().is_none();
+        ensure!(!is_last || output.contains("@@ end"), "{} failed:\n{output}", step.place);
+        let mut lines = output.lines();
+        for expected in &step.output {
+            let found = lines.any(|line| fits(expected, line));
+            ensure!(found, "{} does not print {expected:?}, but:\n{output}", step.place);
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a line has the expected words.
