@@ -23,6 +23,7 @@ mod observe;
 pub mod oracle;
 pub mod paced;
 mod packages;
+pub mod pages;
 mod permit;
 mod ports;
 pub mod preload;

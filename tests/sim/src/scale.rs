@@ -4,7 +4,7 @@
 //! [`cluster`] runs up to a thousand real nodes in simulated time: it counts the reports sent to each, and
 //! measures a join. [`gossip`] runs the real gossipsub with the node's own settings, over real connections in
 //! memory, and counts all bytes on them, which the simulated network leaves out. [`page`] makes the table and
-//! the curve of `docs/scale.md` from both.
+//! the curve of `docs/performance.md#large-clusters` from both.
 
 pub mod cluster;
 pub mod gossip;

@@ -1,4 +1,4 @@
-//! Costs that must not grow with the cluster. `docs/scale.md` has the figures for more sizes.
+//! Costs that must not grow with the cluster. `docs/performance.md#large-clusters` has more sizes.
 
 #![expect(clippy::print_stdout, reason = "the figures are printed also when all is well")]
 

@@ -1,5 +1,5 @@
 //! Frameworks and libraries that keep caches, sessions, locks and rate limits in Redis, on one node and on
-//! three, while a node is killed. Renders `docs/frameworks.md`.
+//! three, while a node is killed. Renders their table in `docs/clients.md`.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use caskade_tests::balancer::Balancer;
 use caskade_tests::conformance::wire::Wire;
-use caskade_tests::{Builder, NodeJs, Python, run_for, tools, with_cluster};
+use caskade_tests::{Builder, NodeJs, Python, pages, run_for, tools, with_cluster};
 use futures::future::try_join_all;
 
 use super::queues;
@@ -73,7 +73,7 @@ const FRAMEWORKS: &[Framework] = &[
         language: Language::Python,
         script: "redlock_locks.py",
         works: "locks, with one address",
-        lacks: "several nodes of one cluster are not independent servers: one address is enough",
+        lacks: "Give it one address: the nodes of a cluster are not independent servers.",
     },
     Framework {
         name: "express-session with connect-redis",
@@ -94,8 +94,7 @@ const FRAMEWORKS: &[Framework] = &[
         language: Language::Php,
         script: "php_sessions.php",
         works: "sessions with locking; MULTI over any keys",
-        lacks: "after an error reply to EXEC, such as `UNKNOWN`, phpredis waits for its read time-out: set \
-                one",
+        lacks: "Set a read time-out: phpredis waits for it after an error reply to EXEC, such as `UNKNOWN`.",
     },
 ];
 
@@ -231,42 +230,28 @@ fn commands_that_clients_send_by_themselves_are_answered() {
 }
 
 fn render() -> Result<String> {
-    let mut page = String::from(
-        "# Frameworks\n\n\
-         <!-- Rendered by a test: CASKADE_BLESS=1 cargo test --workspace --test clusters frameworks:: -->\n\n\
-         A test runs these frameworks and libraries with one node, and with three while one of them is \
-         killed. During\n\
-         the failover requests are delayed. Give a\n\
-         client the address of any node, or [all nodes as sentinels](clients.md) for a failover.\n\n\
-         | framework | tested features | caveats |\n|---|---|---|\n",
+    let mut text = String::from(
+        "\nThe tests run these frameworks on one node, and on three nodes while one is killed. The failover \
+         delays requests.\n\n| framework | tested features | caveats |\n|---|---|---|\n",
     );
     for Framework { name, works, lacks, .. } in FRAMEWORKS {
-        writeln!(page, "| {name} | {works} | {lacks} |")?;
+        writeln!(text, "| {name} | {works} | {lacks} |")?;
     }
-    page.push_str(
-        "\nThe test does not run the following clients, but replays commands recorded from them:\n\n\
-         | client |\n|---|\n",
-    );
-    for (client, _) in RECORDED {
-        writeln!(page, "| {client} |")?;
-    }
-    page.push_str(
-        "\nAnother test runs these [queues](queues.md) with default settings, on one node and on three:\n\n\
-         | framework | works |\n|---|---|\n",
+    text.push_str(
+        "\nThey run these [queues](data.md#queues) with default settings, on one node and on three:\n\n\
+         | framework | tested features |\n|---|---|\n",
     );
     for (name, _, works) in queues::FRAMEWORKS {
-        writeln!(page, "| {name} | {works} |")?;
+        writeln!(text, "| {name} | {works} |")?;
     }
-    Ok(page)
+    text.push_str("\nFor these clients, the tests only replay recorded commands:\n\n");
+    for (client, _) in RECORDED {
+        writeln!(text, "- {client}")?;
+    }
+    Ok(text + "\n")
 }
 
 #[test]
 fn the_page_of_frameworks_is_up_to_date() -> Result<()> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/frameworks.md");
-    if std::env::var_os("CASKADE_BLESS").is_some() {
-        std::fs::write(&path, render()?)?;
-    }
-    let committed = std::fs::read_to_string(&path).unwrap_or_default();
-    ensure!(render()? == committed, "docs/frameworks.md is out of date; rewrite it with CASKADE_BLESS=1");
-    Ok(())
+    pages::check_part("docs/clients.md", "frameworks", &render()?)
 }

@@ -6,7 +6,7 @@
 //!
 //! The traffic of a node per second depends on the number of messages, not on the number of peers. At most
 //! [`MESH_MAX`] peers forward to it a message that its author also sends to it directly, and a fixed number
-//! announce the messages they have. `docs/scale.md` has the figures.
+//! announce the messages they have. `docs/performance.md#large-clusters` has the figures.
 
 use std::time::Duration;
 

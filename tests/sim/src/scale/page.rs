@@ -1,4 +1,4 @@
-//! The figures of `docs/scale.md`: measured, drawn and written into the page between two marks.
+//! The figures of large clusters: measured, drawn and written into `docs/performance.md` between two markers.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -18,8 +18,8 @@ const MEASURE_TIME: Duration = Duration::from_secs(15);
 /// which copy little.
 const REPORT_BYTES: u64 = 512;
 /// First line before the figures on the page, and first line after them.
-const BEGIN: &str = "<!-- figures: begin -->";
-const END: &str = "<!-- figures: end -->";
+const BEGIN: &str = "<!-- large-clusters: begin -->";
+const END: &str = "<!-- large-clusters: end -->";
 
 /// Width and height of the drawing, and of the room around the curve.
 const WIDTH: f64 = 760.0;
@@ -37,7 +37,7 @@ const NODES_MAX: f64 = 1200.0;
 /// # Errors
 /// A measurement fails, or the page cannot be read or written.
 pub fn write(docs: &Path) -> anyhow::Result<()> {
-    let path = docs.join("scale.md");
+    let path = docs.join("performance.md");
     let page = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let (head, rest) = page.split_once(BEGIN).context("the page has no mark where the figures begin")?;
     let (_, tail) = rest.split_once(END).context("the page has no mark where the figures end")?;
@@ -65,8 +65,8 @@ fn apart<T: Send + 'static>(f: impl FnOnce() -> Result<T, String> + Send + 'stat
 
 fn tables(clusters: &[Seen], costs: &[Cost]) -> String {
     let mut text = String::from(
-        "\n| nodes | ring, ms | join committed, ms | it serves, ms | its copies made, ms | copies moved | \
-         reports heard a second | most in one second | bytes of a report \
+        "\n| nodes | ring computed, ms | join committed, ms | new node serves, ms | its copies complete, ms \
+         | copies moved | reports received/s | most in one second | bytes per report \
          |\n|---|---|---|---|---|---|---|---|---|\n",
     );
     for seen in clusters {
@@ -86,14 +86,13 @@ fn tables(clusters: &[Seen], costs: &[Cost]) -> String {
         );
     }
     text.push_str(
-        "\n| nodes | reports heard a second | KiB received a second | KiB sent a second | bytes received for \
-         a report heard | bound |\n|---|---|---|---|---|---|\n",
+        "\n| nodes | reports received/s | gossip received, KiB/s | gossip sent, KiB/s | bytes received per \
+         report |\n|---|---|---|---|---|\n",
     );
-    let bound = in_per_report_max(REPORT_BYTES);
     for cost in costs {
         let _ = writeln!(
             text,
-            "| {} | {:.1} | {:.1} | {:.1} | {:.0} | {bound} |",
+            "| {} | {:.1} | {:.1} | {:.1} | {:.0} |",
             cost.nodes,
             cost.heard_per_s,
             cost.in_per_s / 1024.0,
@@ -103,7 +102,8 @@ fn tables(clusters: &[Seen], costs: &[Cost]) -> String {
     }
     let _ = writeln!(
         text,
-        "\nBound for any size, with reports of {REPORT_BYTES} bytes: {} KiB a second.",
+        "\nAt any size, a node receives at most {} bytes per report of {REPORT_BYTES} bytes, and {} KiB/s.\n",
+        in_per_report_max(REPORT_BYTES),
         in_per_s_max(REPORT_BYTES).div_ceil(1024)
     );
     text
