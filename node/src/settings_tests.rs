@@ -1,7 +1,7 @@
 //! The settings against the crates that use them: the page that lists them, and bounds that must agree.
 
 use caskade_cluster::net::wire::BODY_BYTES_MAX;
-use caskade_config::{Changes, SETTINGS, ServerArgs, Settings, load};
+use caskade_config::{Changes, SETTINGS, ServerArgs, Setting, Settings, load};
 use clap::{CommandFactory as _, Parser};
 
 #[derive(Parser)]
@@ -25,20 +25,34 @@ const PAGE_HEAD: &str = "\
 <!-- Rendered by a test: CASKADE_BLESS=1 cargo test -p caskade-node --lib settings_tests -->
 # Settings
 
-All settings of `caskd`. Each is a key of the settings file (TOML), a variable (`max_clients`:
-`CASKADE_MAX_CLIENTS`) and a flag (`--max-clients`). If a setting is given several times, a value that the
-node has saved wins, then the flag, then the variable, then the file. `caskd config` prints the values in use
-with their sources, in the form of a settings file. `caskd check` validates them without starting the node.
+Give `caskd` a setting as a flag (`--max-clients`), as an environment variable (`CASKADE_MAX_CLIENTS`), or in
+its TOML settings file (`max_clients`). A value that the node has saved wins, then the flag, then the
+variable, then the file. `caskd config` prints the values in use with their sources, as a settings file.
+`caskd check` validates them without starting the node.
 
-A *live* setting [changes without a restart](operating.md#change-settings-while-it-runs). Sizes take the units
-K, M and G, which are powers of 1024.
+Most clusters need only the [common settings](#common-settings), which `caskd -h` shows. You can
+[change a *live* setting](operate.md#change-settings) without a restart.
+
+Sizes take the units K, M and G, which are powers of 1024. An *address* is IP:PORT of this machine, such as
+`10.0.0.1:7900` or `[::1]:7900`, or localhost:PORT, or a PORT alone for 127.0.0.1.
 ";
 
-/// Returns the list of settings as a page.
+/// Returns the allowed values, without the explanations that the head of the page gives once.
+fn allowed(setting: &Setting) -> String {
+    match setting.allowed() {
+        text if !text.starts_with("IP:PORT") => text.replace("; K, M, G are powers of 1024", ""),
+        text if text.ends_with("commas") => "addresses, separated by commas".to_owned(),
+        text if text.ends_with("empty") => "an address, or empty".to_owned(),
+        _ => "an address".to_owned(),
+    }
+}
+
+/// Returns the list of settings as a page, in the order of `--help`.
 fn page() -> String {
     let (program, mut page, mut last_group) = (Caskd::command(), PAGE_HEAD.to_owned(), None);
-    for (setting, default) in SETTINGS.iter().zip(Settings::default().shown()) {
-        let flag = program.get_arguments().find(|flag| flag.get_id() == setting.key).unwrap();
+    for flag in program.get_arguments() {
+        let mut rows = SETTINGS.iter().zip(Settings::default().shown());
+        let Some((setting, default)) = rows.find(|(row, _)| flag.get_id() == row.key) else { continue };
         let group = flag.get_help_heading().unwrap();
         if last_group.replace(group) != Some(group) {
             page += &format!("\n## {group}\n");
@@ -51,9 +65,8 @@ fn page() -> String {
             (Changes::AtReload, _) => " Live by SIGHUP.".to_owned(),
             _ => String::new(),
         };
-        // The head of the page explains the units once.
-        let allowed = setting.allowed().replace("; K, M, G are powers of 1024", "");
-        let text = format!("{}\n\nDefault: {default}. Allowed: {allowed}.{changes}", setting.help());
+        let text =
+            format!("{}\n\nDefault: {default}. Allowed: {}.{changes}", setting.help(), allowed(setting));
         page += &format!("\n### `{}`\n\n{}\n", setting.key, text.replace('<', "&lt;"));
     }
     page

@@ -52,32 +52,75 @@ impl ServerArgs {
 static NAMES: LazyLock<Vec<String>> =
     LazyLock::new(|| SETTINGS.iter().map(|setting| setting.key.replace('_', "-")).collect());
 
-/// Headings of the help, each with the first setting of its rows in the table.
-const HEADINGS: [(&str, &str); 8] = [
-    ("data_dir", "Node and addresses"),
-    ("sync", "Durability"),
-    ("insecure", "Security"),
-    ("lease_ms", "Failover and membership"),
-    ("background_bytes_per_s", "Background work"),
-    ("disk_low", "Storage"),
-    ("max_clients", "Clients"),
-    ("debug_commands", "Process and log"),
+/// Heading of the settings that most users need. They stand first, and `-h` shows only them.
+const COMMON: &str = "Common settings";
+
+/// The settings under a heading of the help.
+enum Rows {
+    /// The settings with these keys.
+    Named(&'static [&'static str]),
+    /// The rows of the table from this key to that of the next topic, except the named ones.
+    From(&'static str),
+}
+
+/// Headings of the help, in their order.
+const HEADINGS: [(&str, Rows); 11] = [
+    (
+        COMMON,
+        Rows::Named(&[
+            "data_dir",
+            "listen",
+            "peer_listen",
+            "http_listen",
+            "bootstrap",
+            "cluster_secret_file",
+            "sync",
+            "replicas",
+            "requirepass",
+            "history_keep_s",
+            "redirect",
+            "together",
+            "log_file",
+        ]),
+    ),
+    ("Node and addresses", Rows::From("data_dir")),
+    ("Security", Rows::From("insecure")),
+    ("Failover and membership", Rows::From("lease_ms")),
+    ("Background work", Rows::From("background_bytes_per_s")),
+    ("Storage", Rows::From("disk_low")),
+    ("Clients", Rows::From("max_clients")),
+    ("Process and log", Rows::From("worker_threads")),
+    ("Clusters of two nodes", Rows::Named(&["serve_alone", "pair_takeover", "pair_stale_reads"])),
+    (
+        "Rarely needed",
+        Rows::Named(&[
+            "migration_bytes_per_s",
+            "scrub_bytes_per_s",
+            "merge_bytes_per_s",
+            "merge_trigger_bytes",
+            "merge_small_file",
+            "max_open_files",
+            "map_files",
+            "page_bytes",
+            "listen_backlog",
+            "max_pipeline",
+            "debug_commands",
+        ]),
+    ),
+    (
+        "Weaker guarantees",
+        Rows::Named(&["atomic_keys", "ordered_pipelines", "repeat_writes", "return_elements"]),
+    ),
 ];
 
-/// The settings that `-h` shows.
-const USUAL: [&str; 11] = [
-    "data_dir",
-    "listen",
-    "peer_listen",
-    "http_listen",
-    "bootstrap",
-    "cluster_secret_file",
-    "replicas",
-    "requirepass",
-    "redirect",
-    "together",
-    "log_file",
-];
+/// Returns the place in [`HEADINGS`] of each setting's heading, in the order of the table.
+fn heading_places() -> impl Iterator<Item = usize> {
+    let place = |fits: &dyn Fn(&Rows) -> bool| HEADINGS.iter().position(|(_, rows)| fits(rows));
+    SETTINGS.iter().scan(0, move |topic: &mut usize, Setting { key, .. }| {
+        *topic = place(&|rows| matches!(rows, Rows::From(first) if first == key)).unwrap_or(*topic);
+        Some(place(&|rows| matches!(rows, Rows::Named(keys) if keys.contains(key))).unwrap_or(*topic))
+    })
+}
 
 fn flag(setting: &'static Setting, name: &'static str, default: Option<toml::Value>) -> Arg {
     let default = default.map_or_else(|| "not set".to_owned(), |value| value.to_string());
@@ -99,7 +142,6 @@ fn flag(setting: &'static Setting, name: &'static str, default: Option<toml::Val
         .long(name)
         .value_name(setting.value_name())
         .help(help)
-        .hide_short_help(!USUAL.contains(&setting.key))
         .long_help(long_help)
         .global(true);
     match setting.shape() {
@@ -125,10 +167,11 @@ impl clap::Args for ServerArgs {
             .zip(NAMES.iter())
             .zip(defaults)
             .map(|((setting, name), default)| flag(setting, name, default));
-        let mut heading = None;
-        command.arg(config).args(flags.map(|flag| {
-            heading = HEADINGS.iter().find(|(first, _)| flag.get_id() == first).map(|it| it.1).or(heading);
-            flag.help_heading(heading)
+        let mut flags: Vec<(usize, Arg)> = heading_places().zip(flags).collect();
+        flags.sort_by_key(|(place, _)| *place);
+        command.arg(config).args(flags.into_iter().map(|(place, flag)| {
+            let heading: &str = HEADINGS[place].0;
+            flag.help_heading(heading).hide_short_help(heading != COMMON)
         }))
     }
 
@@ -176,5 +219,25 @@ mod tests {
         let mut headings = Vec::from_iter(command.get_arguments().skip(1).map(Arg::get_help_heading));
         headings.dedup();
         assert_eq!(headings, HEADINGS.map(|(_, heading)| Some(heading)));
+    }
+
+    #[test]
+    fn headings_name_only_settings() {
+        for (_, rows) in &HEADINGS {
+            let keys = match rows {
+                Rows::Named(keys) => *keys,
+                Rows::From(first) => std::slice::from_ref(first),
+            };
+            assert!(keys.iter().all(|key| Setting::named(key).is_some()), "{keys:?}");
+        }
+    }
+
+    #[test]
+    fn rare_settings_stand_last_and_only_in_the_long_help() {
+        let mut command = ServerArgs::augment_args(Command::default());
+        let (short, long) = (command.render_help().to_string(), command.render_long_help().to_string());
+        let flags = ["--redirect", "--log-level", "--pair-takeover", "--map-files", "--atomic-keys"];
+        assert!(flags.map(|flag| long.find(flag).unwrap()).is_sorted(), "{long}");
+        assert_eq!(flags.map(|flag| short.contains(flag)), [true, false, false, false, false]);
     }
 }

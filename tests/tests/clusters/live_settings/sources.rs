@@ -33,7 +33,7 @@ async fn refusals(node: &Node) -> Result<()> {
         ("CASK.CONFIG SET merge_bytes_per_s 5M merge_window 01:00-01:00", "two times of the day"),
         ("CASK.CONFIG SAVE merge_bytes_per_s 5M log_level loud", "must be error, warn"),
         ("CASK.CONFIG SAVE merge_bytes_per_s 5M slowlog-max-len 5", "--all"),
-        ("CONFIG SET replicas 3", "only when a cluster is founded"),
+        ("CONFIG SET replicas 3", "only when a cluster is created"),
         ("CONFIG SET log_file elsewhere", "send SIGHUP"),
     ] {
         let reply = say(&node.addr(), command).await?;
