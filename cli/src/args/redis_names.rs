@@ -29,7 +29,9 @@ mod tests {
     fn every_command_of_a_node_is_known() {
         // Another test renders this page from a node's COMMAND DOCS.
         let page = include_str!("../../../docs/commands.md");
-        let names = page.lines().filter_map(|line| line.strip_prefix("- `")?.split([' ', '`']).next());
+        let groups = page.lines().filter(|line| line.starts_with("- **"));
+        let names = groups.flat_map(|line| line.split('`').skip(1).step_by(2));
+        let names = names.filter_map(|name| name.split(' ').next());
         let (known, unknown): (Vec<&str>, Vec<&str>) =
             names.partition(|name| is_command(&name.to_lowercase()));
         assert!(known.len() > 250 && unknown.is_empty(), "{unknown:?}");

@@ -1,6 +1,6 @@
 //! Compares two replies to one command by the rule of that command.
 
-use super::differences::{DIFFERENCES, Exchange};
+use super::differences::{self, Exchange};
 use super::forms::{Rule, form_of};
 use super::reply::Reply;
 use super::sequence::is_one_of;
@@ -18,7 +18,7 @@ const OWN_FIELDS: [&[u8]; 4] = [b"version", b"id", b"mode", b"modules"];
 pub enum Verdict {
     /// Equal under the rule of the command.
     Same,
-    /// Different by a known and justified difference: its index in [`DIFFERENCES`].
+    /// Different by a known and justified difference: its index in [`differences::all`].
     Known(usize),
     /// Different in any other way.
     Different,
@@ -53,7 +53,7 @@ fn compare_one(exchange: &Exchange<'_>) -> Verdict {
     if follows(rule, exchange) {
         return Verdict::Same;
     }
-    let known = DIFFERENCES.iter().position(|difference| difference.explains(exchange));
+    let known = differences::all().position(|difference| difference.explains(exchange));
     known.map_or(Verdict::Different, Verdict::Known)
 }
 

@@ -102,8 +102,20 @@ pub(super) const UNWATCHED: &[&str] = &[
     "XSETID",
 ];
 
-/// All known differences.
-pub const DIFFERENCES: &[Difference] = &[
+/// Returns all known differences.
+pub fn all() -> impl Iterator<Item = &'static Difference> {
+    NOTABLE.iter().chain(EDGE_CASES)
+}
+
+/// The differences that an ordinary application can meet.
+pub(super) const NOTABLE: &[Difference] = &[
+    Difference {
+        commands: &["MIGRATE", "SUBSCRIBE", "UNSUBSCRIBE"],
+        what: "they and their variants are rejected within a transaction, which then fails",
+        why: "MIGRATE waits for another server; \
+              replies to subscriptions are no part of the reply to EXEC",
+        fits: |_| false,
+    },
     Difference {
         commands: &["DEL", "UNLINK", "EXISTS", "TOUCH", "MGET", "MSET"],
         what: "beyond the limits of a transaction they are refused; with a damaged key or on a full disk \
@@ -111,6 +123,113 @@ pub const DIFFERENCES: &[Difference] = &[
         why: "a large command could not be atomic; repairs and deletions must stay possible",
         fits: |_| false,
     },
+    Difference {
+        commands: &["DBSIZE", "KEYS", "RANDOMKEY", "SCAN"],
+        what: "a transaction or script with them may [stop all \
+               clients](clients.md#commands-on-all-keys) for a moment, and fails if a node cannot be stopped",
+        why: "no lock covers the keys that do not exist yet",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["SWAPDB"],
+        what: "it is rejected in MULTI and scripts, and while a node is down",
+        why: "it waits for the commands of all nodes",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["EVAL", "EVALSHA", "FCALL"],
+        what: "FLUSHALL and FLUSHDB in a script are rejected",
+        why: "only MULTI can announce a flush to the other nodes before its commit",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["TIME"],
+        what: "it advances within a script or transaction",
+        why: "no two replies of a node are equal; read it once if you need one time",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["FCALL"],
+        what: "a value that a function stores in a variable of its library is visible only to some later \
+               calls",
+        why: "several interpreters on each node run functions; keep state in keys",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["EVAL"],
+        what: "a setting of `cjson` ends with its script",
+        why: "several interpreters on each node run scripts",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["SCRIPT|KILL"],
+        what: "it also ends a script that has written",
+        why: "a script has no effect before its end",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["BLPOP", "BLMOVE", "BZPOPMIN"],
+        what: "a client that pushes and then pops can overtake one that is blocked on another node; this \
+               holds for all blocking pops",
+        why: "that node pops when it hears of the push; Redis has the same result if the blocking command \
+              arrives later",
+        fits: |_| false,
+    },
+    Difference {
+        commands: UNWATCHED,
+        what: "changes of consumer groups and other metadata break a WATCH of the key",
+        why: "every write gives the key a new version",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["SCAN"],
+        what: "cursors have other values, and keys arrive in another order",
+        why: "each server has its own order; the test compares complete scans",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["CONFIG|GET"],
+        what: "it returns the node's own settings and only some of Redis's parameters",
+        why: "most parameters have no meaning here; those that common tools read exist",
+        fits: |exchange| exchange.theirs.same_type(exchange.ours),
+    },
+    Difference {
+        commands: &["SAVE", "BGSAVE"],
+        what: "they sync the data files before they reply, and write no dump file",
+        why: "the data files hold every write; use `caskctl backup create` or `caskctl export`",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["OBJECT|IDLETIME"],
+        what: "it returns an error if the key exists",
+        why: "eviction needs only 8 to 16 bits for each key, so a node keeps no time of use",
+        fits: |exchange| exchange.ours.error().is_some(),
+    },
+    Difference {
+        commands: &["SORT", "SORT_RO"],
+        what: "patterns may name keys of any slot; more than 1,048,576 such keys are rejected",
+        why: "one transaction has a limited number of keys",
+        fits: |exchange| {
+            let denied = ["BY", "GET"].map(|name| format!("ERR {name} option of SORT denied in Cluster"));
+            denied.iter().any(|text| exchange.theirs.is_error(text))
+        },
+    },
+    Difference {
+        commands: &["DELEX", "SET"],
+        what: "with a condition on the value, such as IFEQ, the user also needs read access to the key",
+        why: "the reply reveals whether the key has that value",
+        fits: |_| false,
+    },
+    Difference {
+        commands: &["ASKING", "READONLY", "READWRITE", "SENTINEL"],
+        what: "a node accepts them with `redirect = standalone`, too",
+        why: "stale reads and failover by Sentinel work with every value of the setting",
+        fits: |_| false,
+    },
+];
+
+/// The differences in error texts, invalid arguments and rare forms.
+pub(super) const EDGE_CASES: &[Difference] = &[
     Difference {
         commands: &["CLUSTER|NODES", "CLUSTER|SHARDS", "CLUSTER|SLOTS"],
         what: "with `redirect = standalone`, Redis's error is followed by the setting for cluster clients",
@@ -122,12 +241,6 @@ pub const DIFFERENCES: &[Difference] = &[
         what: "a key that a command has written with an expiry in the past is not counted",
         why: "Redis counts it until it removes it",
         fits: counts_fewer,
-    },
-    Difference {
-        commands: &["SCAN"],
-        what: "cursors have other values, and keys arrive in another order",
-        why: "each server has its own order; the test compares complete scans",
-        fits: |_| false,
     },
     Difference {
         commands: &["SCAN"],
@@ -143,14 +256,6 @@ pub const DIFFERENCES: &[Difference] = &[
         what: "a time-out that ends after the last valid time is rejected",
         why: "as Redis 7.2 does; Debian's 7.0 computes with an overflow",
         fits: |exchange| exchange.ours.is_error("ERR timeout is out of range"),
-    },
-    Difference {
-        commands: &["BLPOP", "BLMOVE", "BZPOPMIN"],
-        what: "a client that pushes and then pops can overtake one that is blocked on another node; this \
-               holds for all blocking pops",
-        why: "that node pops when it hears of the push; Redis has the same result if the blocking command \
-              arrives later",
-        fits: |_| false,
     },
     Difference {
         commands: &["CLIENT|TRACKING"],
@@ -172,12 +277,6 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |_| false,
     },
     Difference {
-        commands: &["EVAL", "EVALSHA", "FCALL"],
-        what: "FLUSHALL and FLUSHDB in a script are rejected",
-        why: "only MULTI can announce a flush to the other nodes before its commit",
-        fits: |_| false,
-    },
-    Difference {
         commands: &["EVAL"],
         what: "errors that functions of `bit`, `cjson`, `cmsgpack`, `string` and `struct` raise have other \
                texts",
@@ -188,12 +287,6 @@ pub const DIFFERENCES: &[Difference] = &[
         commands: &["BITFIELD"],
         what: "with `OVERFLOW SAT`, a signed field that is set to nearly -2^63 gets its lowest value",
         why: "Redis's own comparison overflows there, and stores the highest value",
-        fits: |_| false,
-    },
-    Difference {
-        commands: &["EVAL"],
-        what: "a setting of `cjson` ends with its script",
-        why: "several interpreters on each node run scripts",
         fits: |_| false,
     },
     Difference {
@@ -209,35 +302,10 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |_| false,
     },
     Difference {
-        commands: &["FCALL"],
-        what: "a value that a function stores in a variable of its library is visible only to some later \
-               calls",
-        why: "several interpreters on each node run functions; keep state in keys",
-        fits: |_| false,
-    },
-    Difference {
-        commands: &["SCRIPT|KILL"],
-        what: "it also ends a script that has written",
-        why: "a script has no effect before its end",
-        fits: |_| false,
-    },
-    Difference {
         commands: &["COMMAND|GETKEYS", "COMMAND|GETKEYSANDFLAGS"],
         what: "a command without arguments is accepted",
         why: "as Redis 7.2 does; Debian's 7.0 does not",
         fits: |exchange| exchange.theirs.is_error("ERR wrong number of arguments for 'command|getkeys"),
-    },
-    Difference {
-        commands: &["CONFIG|GET"],
-        what: "it returns the node's own settings and only some of Redis's parameters",
-        why: "most parameters have no meaning here; those that common tools read exist",
-        fits: |exchange| exchange.theirs.same_type(exchange.ours),
-    },
-    Difference {
-        commands: &["OBJECT|IDLETIME"],
-        what: "it returns an error if the key exists",
-        why: "eviction needs only 8 to 16 bits for each key, so a node keeps no time of use",
-        fits: |exchange| exchange.ours.error().is_some(),
     },
     Difference {
         commands: &["OBJECT|ENCODING"],
@@ -261,27 +329,9 @@ pub const DIFFERENCES: &[Difference] = &[
         },
     },
     Difference {
-        commands: UNWATCHED,
-        what: "changes of consumer groups and other metadata break a WATCH of the key",
-        why: "every write gives the key a new version",
-        fits: |_| false,
-    },
-    Difference {
-        commands: &["ASKING", "READONLY", "READWRITE", "SENTINEL"],
-        what: "a node accepts them with `redirect = standalone`, too",
-        why: "stale reads and failover by Sentinel work with every value of the setting",
-        fits: |_| false,
-    },
-    Difference {
         commands: &["DUMP"],
         what: "entries that XNACK has released belong to a consumer with an empty name in the dump",
         why: "a node writes the format of Redis 7; its own RESTORE releases them again",
-        fits: |_| false,
-    },
-    Difference {
-        commands: &["DELEX", "SET"],
-        what: "with a condition on the value, such as IFEQ, the user also needs read access to the key",
-        why: "the reply reveals whether the key has that value",
         fits: |_| false,
     },
     Difference {
@@ -333,26 +383,10 @@ pub const DIFFERENCES: &[Difference] = &[
         fits: |exchange| exchange.theirs.error().is_some() && exchange.ours.error().is_some(),
     },
     Difference {
-        commands: &["SORT", "SORT_RO"],
-        what: "patterns may name keys of any slot; more than 1,048,576 such keys are rejected",
-        why: "one transaction has a limited number of keys",
-        fits: |exchange| {
-            let denied = ["BY", "GET"].map(|name| format!("ERR {name} option of SORT denied in Cluster"));
-            denied.iter().any(|text| exchange.theirs.is_error(text))
-        },
-    },
-    Difference {
         commands: &["*"],
         what: "errors quote the client's bytes completely and as text",
         why: "Redis quotes up to the first zero byte, and copies bytes that are not text",
         fits: differs_behind_text,
-    },
-    Difference {
-        commands: &["MIGRATE", "SUBSCRIBE", "UNSUBSCRIBE"],
-        what: "they and their variants are rejected within a transaction, which then fails",
-        why: "MIGRATE waits for another server; \
-              replies to subscriptions are no part of the reply to EXEC",
-        fits: |_| false,
     },
     Difference {
         commands: &["EXEC"],
@@ -362,19 +396,6 @@ pub const DIFFERENCES: &[Difference] = &[
             let discarded = exchange.theirs.is_null() || exchange.theirs.is_error("EXECABORT");
             discarded && exchange.ours.is_error("CROSSSLOT")
         },
-    },
-    Difference {
-        commands: &["DBSIZE", "KEYS", "RANDOMKEY", "SCAN"],
-        what: "a transaction or script with them may [stop all \
-               clients](clients.md#commands-on-all-keys) for a moment, and fails if a node cannot be stopped",
-        why: "no lock covers the keys that do not exist yet",
-        fits: |_| false,
-    },
-    Difference {
-        commands: &["SWAPDB"],
-        what: "it is rejected in MULTI and scripts, and while a node is down",
-        why: "it waits for the commands of all nodes",
-        fits: |_| false,
     },
     Difference {
         commands: &["COMMAND|GETKEYS", "COMMAND|GETKEYSANDFLAGS"],

@@ -1,5 +1,5 @@
-//! Renders `docs/commands.md`: every command with its syntax, its summary and its comparison with Redis. Asks
-//! a running node, so that a new command needs no line here.
+//! Renders `docs/commands.md`: the commands by group, and their differences from Redis. Asks a running node,
+//! so that a new command needs no line here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use anyhow::{Context, Result, bail};
 
 use super::catalog::{GROUPS, NEWER, apart};
-use super::differences::DIFFERENCES;
+use super::differences::{Difference, EDGE_CASES, NOTABLE};
 use super::forms::{self, Rule};
 use super::options::LACKING;
 use super::reply::Reply;
@@ -15,31 +15,72 @@ use super::suites::SUITES;
 use super::wire::Wire;
 
 const HEAD: &str = "\
+<!-- Rendered by a test: CASKADE_BLESS=1 cargo test --workspace --test clusters the_page_of_commands -->
 # Commands
 
-The commands of the RESP port, as COMMAND DOCS describes them. Those with subcommands also have HELP. An
-unsupported command is rejected as unknown. For administrative commands such as REPLICAOF, the error names
-the command to use instead.
+A node serves these commands of Redis. For their syntax, type `help SET` or `help @string` in `caskctl shell`,
+or ask COMMAND DOCS. Commands with subcommands also have HELP.
 
-A command without keys has a *scope*, which matters behind a load balancer. It shows or changes the state of
-its own `connection`, of the `node` that receives it, or of the whole `cluster`. With
-`redirect = cluster`, [fewer commands](clients.md#cluster-clients) concern the whole cluster.
+";
 
-`CASKADE_BLESS=1 cargo test --workspace --test clusters the_page_of_commands` rewrites this page.
+const UNSUPPORTED: &str = "
+A node rejects other commands as unknown. For administrative commands such as REPLICAOF, the error names the
+command to use instead. These commands of Redis are unsupported:
+
+";
+
+const DIFFERENCES: &str = "
+## Differences from Redis
+
+Check these differences before you move an application. The [limits](limits.md) also differ.
+";
+
+const EDGE_CASES_HEAD: &str = "
+### Edge cases
+
+These differences concern error texts, invalid arguments and rare forms.
+";
+
+const SCOPES: &str = "
+## Commands behind a load balancer
+
+Most commands without keys concern the whole cluster, so any node can answer them. With `redirect = cluster`,
+[fewer commands do](clients.md#cluster-clients). These commands always have a smaller scope:
+
+";
+
+const OWN: &str = "
+## Commands of Caskade
+
 ";
 
 const COMPARISON: &str = "
-## Comparison with Redis
+## How compatibility is tested
 
-Every run of the gate sends 200,000 random commands, valid and invalid, alone and within transactions, in
-RESP2 and RESP3, to a node and to Debian's `redis-server` 7.0. Collections, databases and newer commands are
-compared with Redis 8.8, also in scripts. The gate also tries each option that COMMAND DOCS of Redis 8.8
-names. `CASKADE_CONFORMANCE_COMMANDS=N` and
-`CASKADE_CONFORMANCE_SEED=N` run more and others. Replies must be equal **byte for byte**, except:
+The tests send 200,000 random commands to a node and to Debian's `redis-server` 7.0. These are valid and
+invalid, alone and within transactions, in RESP2 and RESP3. Collections, databases and newer commands are
+compared with Redis 8.8, also in scripts, and so is each option in its COMMAND DOCS. To run more commands or
+others, set `CASKADE_CONFORMANCE_COMMANDS=N` or `CASKADE_CONFORMANCE_SEED=N`. Commands that cannot be sent at
+random, such as MIGRATE and QUIT, have their own tests.
+
+Replies must be equal byte for byte, except:
 
 | commands | compared |
 |---|---|
 ";
+
+const FOR_TOOLS: &str = "
+## Commands for tools
+
+`caskctl`, `casktop` and readers of the [change feed](change-feed.md) send these commands. Applications do not
+need them. `help @caskade` describes them.
+
+";
+
+/// The group of the commands that Redis lacks.
+const OWN_GROUP: &str = "caskade";
+/// The commands of that group that applications use.
+const FOR_APPLICATIONS: [&str; 5] = ["CASK.GETV", "CASK.CAS", "CASK.PREFIX", "CASK.RANGE", "CASK.ORDER"];
 
 /// The texts of COMMAND DOCS about a command, by field.
 type Docs = BTreeMap<String, String>;
@@ -95,44 +136,58 @@ fn field<'a>(docs: &'a Docs, name: &str) -> &'a str {
 pub fn render(wire: &mut Wire) -> Result<String> {
     let mut has = BTreeMap::new();
     add_docs(&wire.ask(&["COMMAND", "DOCS"])?, &mut has);
-    let mut page = HEAD.to_owned();
-    page.push_str("\n## Known differences\n\n| commands | what differs from Redis | why |\n|---|---|---|\n");
-    for difference in DIFFERENCES {
-        writeln!(page, "| {} | {} | {} |", listed(difference.commands), difference.what, difference.why)?;
+    let mut page: String = HEAD.to_owned();
+    let groups: BTreeSet<&str> = has.values().map(|docs| field(docs, "group")).collect();
+    for group in groups.into_iter().filter(|group| *group != OWN_GROUP) {
+        writeln!(page, "- **{group}**: {}", listed(&names_with(&has, "group", group)))?;
     }
+    let of_redis = GROUPS.iter().flat_map(|(_, names)| names.iter().copied());
+    let missing: Vec<&str> = of_redis.filter(|name| !has.contains_key(*name)).collect();
+    writeln!(page, "{UNSUPPORTED}{}.", rejected(wire, &missing)?)?;
+
+    write!(page, "{DIFFERENCES}{}", table_of(NOTABLE))?;
     for (command, options, why) in LACKING {
-        writeln!(page, "| {} | it lacks {} | {why} |", shown(command), listed(options))?;
+        writeln!(page, "| {} | it lacks {} | {why} |", listed(&[command]), listed(options))?;
     }
-    let of_node: BTreeSet<&str> = has.values().map(|docs| field(docs, "group")).collect();
-    let further = of_node.iter().filter(|group| GROUPS.iter().all(|(known, _)| known != *group));
-    for (group, of_redis) in GROUPS.iter().copied().chain(further.map(|group| (*group, &[][..]))) {
-        writeln!(page, "\n## Group {group}\n")?;
-        for (name, docs) in shown_commands(&has).filter(|(_, docs)| field(docs, "group") == group) {
-            let syntax = format!("{} {}", name.replace('|', " "), field(docs, "syntax"));
-            let scope = docs.get("scope").map(|scope| format!(" ({scope})")).unwrap_or_default();
-            let summary = field(docs, "summary").replace(['<', '>'], "");
-            writeln!(page, "- `{}`{scope}: {summary}", syntax.trim_end())?;
-        }
-        let missing: Vec<&str> = of_redis.iter().copied().filter(|name| !has.contains_key(*name)).collect();
-        if !missing.is_empty() {
-            writeln!(page, "\nUnsupported: {}.", rejected(wire, &missing)?)?;
-        }
+    write!(page, "{EDGE_CASES_HEAD}{}{SCOPES}", table_of(EDGE_CASES))?;
+    for (scope, meaning) in [("node", "Only the node that answers"), ("connection", "Only their connection")]
+    {
+        writeln!(page, "- {meaning}: {}.", listed(&names_with(&has, "scope", scope)))?;
     }
-    page.push_str(COMPARISON);
+
+    page.push_str(OWN);
+    for name in FOR_APPLICATIONS {
+        let docs: &Docs = has.get(name).with_context(|| format!("the node lacks {name}"))?;
+        writeln!(page, "- `{name} {}`: {}", field(docs, "syntax"), field(docs, "summary"))?;
+    }
+    write!(page, "{COMPARISON}{}{SUITES}", inexact_comparisons(&has)?)?;
+    let mut for_tools: Vec<&str> = names_with(&has, "group", OWN_GROUP);
+    for_tools.retain(|name| !FOR_APPLICATIONS.contains(name));
+    writeln!(page, "{FOR_TOOLS}{}.", listed(&for_tools))?;
+    Ok(page)
+}
+
+/// Returns the commands in whose documentation a field has this value.
+fn names_with<'a>(all: &'a BTreeMap<String, Docs>, name: &str, value: &str) -> Vec<&'a str> {
+    let fitting = shown_commands(all).filter(|(_, docs)| field(docs, name) == value);
+    fitting.map(|(command, _)| command.as_str()).collect()
+}
+
+fn table_of(differences: &[Difference]) -> String {
+    let row = |it: &Difference| format!("| {} | {} | {} |\n", listed(it.commands), it.what, it.why);
+    let rows: String = differences.iter().map(row).collect();
+    format!("\n| commands | difference | why |\n|---|---|---|\n{rows}")
+}
+
+/// Returns a row for each way of comparing replies other than byte for byte, with its commands.
+fn inexact_comparisons(all: &BTreeMap<String, Docs>) -> Result<String> {
     let mut by_rule: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (name, docs) in shown_commands(&has) {
+    for (name, docs) in shown_commands(all) {
         if let Some(rule) = exception(name, docs)? {
             by_rule.entry(rule).or_default().push(name);
         }
     }
-    for (rule, names) in by_rule {
-        writeln!(page, "| {} | {rule} |", listed(&names))?;
-    }
-    page.push_str(
-        "\nCommands that cannot be sent at random, such as MIGRATE and QUIT, have their own tests.\n",
-    );
-    page.push_str(SUITES);
-    Ok(page)
+    Ok(by_rule.iter().map(|(rule, names)| format!("| {} | {rule} |\n", listed(names))).collect())
 }
 
 /// Returns the commands without HELP, and without those that only have subcommands.
@@ -179,13 +234,18 @@ fn rejected(wire: &mut Wire, names: &[&str]) -> Result<String> {
     Ok(listed(names))
 }
 
+/// Lists names in backticks. Adjacent subcommands of one command stand in brackets behind it.
 fn listed(names: &[&str]) -> String {
-    names.iter().map(|name| shown(name)).collect::<Vec<_>>().join(", ")
-}
-
-fn shown(name: &str) -> String {
-    match name {
-        "*" => "all".to_owned(),
-        name => format!("`{}`", name.replace('|', " ")),
+    fn split(name: &str) -> (&str, &str) {
+        name.split_once('|').unwrap_or((name, ""))
     }
+    let shown = |family: &[&str]| match family {
+        ["*"] => "all".to_owned(),
+        [name] => format!("`{}`", name.replace('|', " ")),
+        _ => {
+            let subcommands = family.iter().map(|name| split(name).1).filter(|name| !name.is_empty());
+            format!("`{}` ({})", split(family[0]).0, Vec::from_iter(subcommands).join(", "))
+        }
+    };
+    Vec::from_iter(names.chunk_by(|a, b| split(a).0 == split(b).0).map(shown)).join(", ")
 }

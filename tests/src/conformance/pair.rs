@@ -122,7 +122,7 @@ impl Link {
 impl Pair {
     /// Creates a pair of the servers at these addresses.
     pub fn new(theirs: &str, ours: &str) -> Self {
-        let known = vec![0; super::differences::DIFFERENCES.len()];
+        let known = vec![0; super::differences::all().count()];
         Self {
             theirs: theirs.to_owned(),
             ours: ours.to_owned(),

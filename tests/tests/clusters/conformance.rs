@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io::Write as _;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use caskade_tests::conformance::described::{self, Descriptions, descriptions};
-use caskade_tests::conformance::differences::DIFFERENCES;
+use caskade_tests::conformance::differences;
 use caskade_tests::conformance::families;
 use caskade_tests::conformance::options::{LACKING, Options, compare_options};
 use caskade_tests::conformance::page::{commands_of, render};
@@ -295,20 +294,11 @@ fn acl_rules_are_accepted_and_rejected_as_by_redis() {
 
 #[test]
 fn the_page_of_commands_is_up_to_date() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/commands.md");
     with_cluster(Builder::new(1), LIMIT, async |cluster| {
-        let made = render(&mut Wire::connect(&cluster.node(0)?.addr())?)?;
-        if std::env::var_os("CASKADE_BLESS").is_some() {
-            return std::fs::write(&page, made).context("writing docs/commands.md");
-        }
-        let committed = std::fs::read_to_string(&page).unwrap_or_default();
-        let differs = made.lines().zip(committed.lines()).find(|(made, committed)| made != committed);
-        ensure!(
-            made == committed,
-            "docs/commands.md is out of date ({differs:?}); rewrite it with CASKADE_BLESS=1, and read the \
-             diff"
-        );
-        Ok(())
+        caskade_tests::pages::check(
+            "docs/commands.md",
+            &render(&mut Wire::connect(&cluster.node(0)?.addr())?)?,
+        )
     });
 }
 
@@ -379,7 +369,7 @@ fn compare_seeds(mut pair: Pair, commands: u64, first: u64, draw: impl Fn(u64) -
     }
     let mut log = std::io::stderr().lock();
     writeln!(log, "{done} commands from seed {first} in {:?}", began.elapsed())?;
-    for (difference, met) in DIFFERENCES.iter().zip(&pair.known).filter(|(_, met)| **met > 0) {
+    for (difference, met) in differences::all().zip(&pair.known).filter(|(_, met)| **met > 0) {
         writeln!(log, "known difference, seen {met} times: {:?}: {}", difference.commands, difference.what)?;
     }
     if failures.is_empty() {

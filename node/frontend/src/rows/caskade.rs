@@ -48,7 +48,7 @@ rows! {
         .docs("key", "Returns a value together with its version."),
     cask::giveup => spec("cask.giveup", -2, GROUP, OF_ADMIN).of(Cluster)
         .docs("partitions [CONFIRM word...]",
-              "Previews the loss from giving up last copies, or gives them up."),
+              "Previews the data loss of partitions that lack their last copy, or accepts it."),
     history::history => spec("cask.history", -3, GROUP, READONLY | RETURNS_ANY_KEY)
         .acl(acl::KEYSPACE | acl::DANGEROUS).reading_forms(&["changed", "get", "key", "pages"]).of(Node)
         .docs("KEY key|GET key version [TYPES]|CHANGED partition after until prefix from [LATER] [TYPES]|\
@@ -112,5 +112,5 @@ rows! {
         .docs("node", "Ends the draining of a node."),
     cask::work => spec("cask.work", -2, GROUP, OF_ADMIN).of(Node)
         .docs("MERGE|SCRUB|REPAIR [NOW]",
-              "Describes a merge, scrub or repair of this node, or begins it, as JSON."),
+              "Describes a compaction, scrub or repair of this node, or begins it, as JSON."),
 }

@@ -45,12 +45,12 @@ rows! {
         .docs("<key>", "Names the encoding that Redis would choose for this value."),
     values::object => spec("object|freq", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
         .tips(&[VARYING])
-        .docs("<key>", "Fails if the key exists: caches keep one bit of use for a key, and no count."),
+        .docs("<key>", "Fails if the key exists: eviction keeps no count of a key's uses."),
     describe::help => spec("object|help", 2, GROUP, LOADING | STALE).acl(acl::KEYSPACE).of(Cluster)
         .docs("", "Lists the subcommands."),
     values::object => spec("object|idletime", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
         .tips(&[VARYING])
-        .docs("<key>", "Fails if the key exists: caches keep one bit of use for a key, and no time."),
+        .docs("<key>", "Fails if the key exists: eviction keeps no time of a key's last use."),
     values::object => spec("object|refcount", 3, GROUP, READONLY).on(&[one(2, RO)]).acl(acl::KEYSPACE)
         .tips(&[VARYING])
         .docs("<key>", "Returns 1, or 2147483647 for a small integer that Redis would share."),
@@ -108,6 +108,6 @@ rows! {
     durability::waitaof => spec("waitaof", 4, GROUP, NOSCRIPT).acl(acl::CONNECTION | acl::BLOCKING)
         .tips(&[ALL_SHARDS, AGG_MIN]).of(Connection)
         .docs("primaries replicas timeout_ms",
-              "Syncs all acknowledged writes. Returns 1 if every primary has them on disk, and how many \
-               further copies of every partition do."),
+              "Syncs the writes of this connection, or all writes if it has made none. Returns 1 if their \
+               primaries have them on disk, and how many further copies do."),
 }

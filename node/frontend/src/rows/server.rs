@@ -126,7 +126,7 @@ rows! {
     memory::purge => spec("memory|purge", 2, GROUP, 0).tips(&[ALL_SHARDS, ALL_SUCCEEDED]).of(Node)
         .docs("", "Replies OK, and has no effect."),
     memory::stats => spec("memory|stats", 2, GROUP, 0).tips(&[VARYING, ALL_SHARDS, SPECIAL]).of(Node)
-        .docs("", "Returns this node's memory, client buffers, keys and bytes of data as figures."),
+        .docs("", "Returns this node's memory, client buffers, keys and bytes of data as metrics."),
     memory::usage => spec("memory|usage", -3, GROUP, READONLY).on(&[one(2, RO)])
         .docs("<key> [SAMPLES <count>]",
               "Estimates the bytes that one copy of a key takes on disk and in the index."),
