@@ -125,16 +125,7 @@ fn last_answer(addr: &str, known: &Difference) -> Result<String> {
 
 #[test]
 fn document_is_up_to_date() -> Result<()> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/memcached.md");
-    if std::env::var_os("CASKADE_BLESS").is_some() {
-        std::fs::write(&path, document())?;
-    }
-    let written = std::fs::read_to_string(&path)?;
-    ensure!(
-        written == document(),
-        "docs/memcached.md is out of date; rewrite it with CASKADE_BLESS=1, and read the diff"
-    );
-    Ok(())
+    caskade_tests::pages::check("docs/memcached.md", &document())
 }
 
 #[test]

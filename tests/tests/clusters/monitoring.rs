@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use caskade_tests::conformance::reply::Reply;
 use caskade_tests::conformance::wire::Wire;
 use caskade_tests::prometheus::{Prometheus, fetch};
-use caskade_tests::{Builder, Cluster, Node, with_cluster};
+use caskade_tests::{Builder, Cluster, Node, pages, with_cluster};
 
 const LIMIT: Duration = Duration::from_secs(120);
 /// Time until Prometheus has read all nodes, or noticed that one is dead.
@@ -18,26 +18,24 @@ const PAGE_HEAD: &str = "\
 <!-- Rendered by a test: CASKADE_BLESS=1 cargo test --workspace --test clusters monitoring:: -->
 # Metrics
 
-A node answers `GET /metrics` on its HTTP port (`http_listen`) with these metrics: as OpenMetrics if the
-request accepts that, else in the text format of Prometheus. [monitoring.md](monitoring.md) describes how to
-read them, and the alert rules and the dashboard.
+A node serves these metrics at `/metrics` on its HTTP port (`http_listen`). The format is OpenMetrics if the
+request accepts it, and otherwise Prometheus text. [Monitoring](monitoring.md) sets up the scraping, the alert
+rules and the dashboard.
 
-| metric | type | meaning |
-|---|---|---|
+Watch these first: `caskade_cluster_partitions_unavailable`, `caskade_cluster_partitions_under_replicated`,
+`caskade_command_duration_seconds`, `caskade_disk_free_bytes` and `caskade_memory_state`.
 ";
-const LABELS_HEAD: &str = "
-## Labels
-
-| metric | label | values |
-|---|---|---|
-";
-/// Labels whose values depend on the build or on the use of a node, with their descriptions.
-const OPEN_LABELS: [(&str, &str); 4] = [
-    ("cluster_id", "the id of the node's cluster"),
-    ("version", "the node's version"),
-    ("command", "the command's name"),
-    ("database", "the number of a database that has a [limit](caches.md)"),
+/// Headings of the page, each with its first metric.
+const HEADINGS: [(&str, &str); 6] = [
+    ("process_cpu_seconds_total", "Process"),
+    ("caskade_lease_held", "Cluster"),
+    ("caskade_connected_clients", "Clients"),
+    ("caskade_store_records", "Disk, memory and background jobs"),
+    ("caskade_replication_ack_seconds", "Peers"),
+    ("caskade_certificate_end_timestamp_seconds", "Certificates, backups and the log"),
 ];
+/// Labels whose values depend on the build or on the use of a node.
+const OPEN_LABELS: [&str; 4] = ["cluster_id", "version", "command", "database"];
 /// Limit of one answer, whatever the size of the cluster.
 const METRICS_BYTES_MAX: usize = 64 << 10;
 
@@ -70,17 +68,7 @@ fn rules_and_panels_name_only_metrics_that_a_node_has() {
 #[test]
 fn the_list_of_metrics_is_what_a_node_has() {
     with_cluster(Builder::new(1), LIMIT, async |cluster: &mut Cluster| {
-        let metrics = metrics_with_all_labels(cluster.node(0)?).await?;
-        let page = page(&metrics) + &labels(&metrics)?;
-        let path = folder().join("../docs/metrics.md");
-        if std::env::var_os("CASKADE_BLESS").is_some() {
-            std::fs::write(&path, &page)?;
-        }
-        ensure!(
-            std::fs::read_to_string(&path)? == page,
-            "docs/metrics.md is out of date; rewrite it with CASKADE_BLESS=1, and read the diff"
-        );
-        Ok(())
+        pages::check("docs/metrics.md", &page(&metrics_with_all_labels(cluster.node(0)?).await?)?)
     });
 }
 
@@ -108,47 +96,45 @@ async fn metrics_with_all_labels(node: &Node) -> Result<String> {
     Ok(metrics)
 }
 
-/// Returns the table of all labels, from the samples of each metric.
+/// Returns the list of metrics as a page, from the comments and samples of each metric.
 ///
 /// # Errors
 /// A metric has no sample, so that its labels are unknown.
-fn labels(metrics: &str) -> Result<String> {
-    let mut table = LABELS_HEAD.to_owned();
-    for block in metrics.split("# TYPE ").skip(1) {
-        let name = block.split(' ').next().unwrap_or_default();
-        let samples: Vec<&str> = block.lines().skip(1).filter(|line| !line.starts_with('#')).collect();
+fn page(metrics: &str) -> Result<String> {
+    let (mut page, mut described) = (PAGE_HEAD.to_owned(), BTreeSet::new());
+    for block in metrics.split("# HELP ").skip(1) {
+        let mut lines = block.lines();
+        let (name, help) = lines.next().and_then(|line| line.split_once(' ')).context("no help")?;
+        let kind = lines.next().and_then(|line| line.strip_prefix("# TYPE ")?.rsplit(' ').next());
+        let samples: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
         ensure!(!samples.is_empty(), "{name} has no sample: cause one in metrics_with_all_labels");
-        let lists = samples.iter().filter_map(|sample| Some(sample.split_once('{')?.1.split_once('}')?.0));
-        let mut values: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-        for (label, value) in lists.flat_map(|list| list.split(',')).filter_map(|pair| pair.split_once('=')) {
-            values.entry(label).or_default().insert(value.replace('"', "`"));
+        if let Some((_, heading)) = HEADINGS.iter().find(|(first, _)| *first == name) {
+            page += &format!("\n## {heading}\n\n| metric | type | meaning | labels |\n|---|---|---|---|\n");
         }
-        // Every histogram has the bounds of its buckets in this label.
-        values.remove("le");
-        for (label, values) in values {
-            let shown = match OPEN_LABELS.iter().find(|(open, _)| *open == label) {
-                Some((_, description)) => (*description).to_owned(),
-                None => Vec::from_iter(values).join(", "),
-            };
-            table.push_str(&format!("| `{name}` | `{label}` | {shown} |\n"));
-        }
+        let shown = |(label, values): (&str, BTreeSet<&str>)| {
+            let with_values = format!("`{label}`: {}", Vec::from_iter(values).join(", "));
+            // The values of a label that several metrics share stand only at the first one.
+            match !OPEN_LABELS.contains(&label) && described.insert(with_values.clone()) {
+                true => with_values,
+                false => format!("`{label}`"),
+            }
+        };
+        let labels = Vec::from_iter(labels_of(&samples).into_iter().map(shown)).join("; ");
+        page += &format!("| `{name}` | {} | {help} | {labels} |\n", kind.context("no type")?);
     }
-    Ok(table)
+    Ok(page)
 }
 
-/// Returns the list of metrics as a page: from the comments that precede each metric.
-fn page(metrics: &str) -> String {
-    let mut page = PAGE_HEAD.to_owned();
-    let mut help = "";
-    for line in metrics.lines() {
-        if let Some(rest) = line.strip_prefix("# HELP ") {
-            help = rest.split_once(' ').map_or("", |(_, help)| help);
-        } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' '))
-        {
-            page.push_str(&format!("| `{name}` | {kind} | {help} |\n"));
-        }
+/// Returns the values of each label in the samples of a metric.
+fn labels_of<'a>(samples: &[&'a str]) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
+    let lists = samples.iter().filter_map(|sample| Some(sample.split_once('{')?.1.split_once('}')?.0));
+    let mut values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (label, value) in lists.flat_map(|list| list.split(',')).filter_map(|pair| pair.split_once('=')) {
+        values.entry(label).or_default().insert(value.trim_matches('"'));
     }
-    page
+    // Every histogram has the bounds of its buckets in this label.
+    values.remove("le");
+    values
 }
 
 /// Returns the names of metrics in a text.

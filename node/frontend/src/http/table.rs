@@ -173,7 +173,7 @@ pub(super) static METRICS: &[Metric] = metrics! {
         Gauge |f| f.node.partitions_unavailable.into();
     "cluster_partitions_under_replicated", "Partitions with fewer complete copies than they should have",
         Gauge |f| f.node.partitions_under_replicated.into();
-    "cluster_partitions_moving", "Partitions whose copies are not yet where the ring wants them",
+    "cluster_partitions_moving", "Partitions whose copies are not yet on their assigned nodes",
         Gauge |f| f.node.partitions_moving.into();
     "partitions", "Partitions of this node by role", Gauges |f| by("role", [
         ("primary", f.node.row.primaries.into()),
@@ -217,9 +217,9 @@ pub(super) static METRICS: &[Metric] = metrics! {
         Counters |f| by_database(f, |it| Some(it.evicted_here));
     "database_limit" / "bytes", "Limit of each database that has one",
         Gauges |f| by_database(f, |it| Some(it.limit_bytes));
-    "database_used" / "bytes", "Bytes that count towards this limit, in the whole cluster",
+    "database_used" / "bytes", "Bytes that count towards the database's limit, in the whole cluster",
         Gauges |f| by_database(f, |it| it.used_bytes);
-    "database_full", "1 while this limit rejects the writes that add data",
+    "database_full", "1 while the database's limit rejects writes that add data",
         Gauges |f| by_database(f, |it| Some(it.is_full.into()));
     "client_received" / "bytes", "Bytes read from clients", Counter |f| count(f.clients.tally.bytes_in);
     "client_sent" / "bytes", "Bytes written to clients", Counter |f| count(f.clients.tally.bytes_out);
@@ -236,7 +236,7 @@ pub(super) static METRICS: &[Metric] = metrics! {
         Gauge |f| count(f.node.row.stored_live_bytes());
     "disk_free" / "bytes", "Free space of the file system of the data directory",
         Gauge |f| count(f.node.row.disk_free_bytes);
-    "disk_size" / "bytes", "Size of that file system", Gauge |f| count(f.node.row.disk_total_bytes);
+    "disk_size" / "bytes", "Size of the file system", Gauge |f| count(f.node.row.disk_total_bytes);
     "disk_low" / "bytes", "Free space below which the node warns", Gauge |f| count(f.node.row.disk_low_bytes);
     "disk_minimum" / "bytes", "Free space below which the node rejects writes that add data",
         Gauge |f| count(f.node.row.disk_minimum_bytes);
@@ -244,17 +244,17 @@ pub(super) static METRICS: &[Metric] = metrics! {
         Gauge |f| count(u64::from(f.node.row.disk_state == caskade_api::DISK_OVERDUE));
     "memory_limit" / "bytes", "Memory that the node may use; 0: no limit",
         Gauge |f| count(f.node.row.pressure.memory_limit_bytes);
-    "memory_used" / "bytes", "Memory that counts towards its marks: all but that of requests",
+    "memory_used" / "bytes", "Memory that counts towards the thresholds: all except requests",
         Gauge |f| count(f.node.row.pressure.memory_used_bytes);
     "memory_index" / "bytes", "Estimated memory of the index of the keys",
         Gauge |f| count(f.node.row.memory_uses.unwrap_or_default().index_bytes);
     "memory_pool" / "bytes", "Memory for requests: all that the limit leaves",
         Gauge |f| count(f.node.row.memory_uses.unwrap_or_default().pool_bytes);
-    "memory_requests" / "bytes", "Part of that memory which requests have reserved",
+    "memory_requests" / "bytes", "Memory that requests have reserved",
         Gauge |f| count(f.node.row.memory_uses.unwrap_or_default().requests_bytes);
     "memory_waiting_requests", "Requests that wait for memory",
         Gauge |f| count(f.node.row.memory_uses.unwrap_or_default().waiting_requests);
-    "memory_waiting" / "bytes", "Memory for which they wait",
+    "memory_waiting" / "bytes", "Memory that requests wait for",
         Gauge |f| count(f.node.row.memory_uses.unwrap_or_default().waiting_bytes);
     "memory_state", "0: there is room; 1: the node warns; 2 or more: writes that add data are rejected",
         Gauge |f| count(f.node.row.pressure.memory_state as u64);
@@ -262,12 +262,12 @@ pub(super) static METRICS: &[Metric] = metrics! {
         Gauge |f| f64::from(f.node.row.pressure.copies_without_room);
     "scrubbed" / "bytes", "Data files verified in the background",
         Counter |f| count(f.healing.scrubbed_bytes);
-    "damaged_records", "Damaged records by what became of them", Counters |f| by("result", [
+    "damaged_records", "Damaged records by result", Counters |f| by("result", [
         ("restored", f.healing.restored_records),
         ("missing", f.healing.missing_records),
     ]);
     "backlog", "Work that each background job has yet to do", Gauges amounts_by_job;
-    "backlog_age" / "seconds", "Age of the oldest part of that work; for scrub, of the oldest verification",
+    "backlog_age" / "seconds", "Age of the oldest pending work; for scrub, of the oldest verification",
         Gauges |f| seconds_by_job(f, |it| Some(it.backlog.age_ms));
     "backlog_age_limit" / "seconds", "Age beyond which the job is behind; absent if it is switched off",
         Gauges |f| seconds_by_job(f, |it| it.limit_ms);
