@@ -49,7 +49,7 @@ use crate::runtime::{Node, founded, known_users, note_last_words, service_manage
 
 /// Time limit for the process to stop after a part of the node has ended.
 const FORCED_END: Duration = Duration::from_secs(5);
-/// Time limit for writing the queued log lines before the process exits.
+/// Time limit for writing the queued log lines before the process exits. Later ones are lost.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 /// Target of the log lines of this module: the name of the program.
 const LOG: &str = "caskd";

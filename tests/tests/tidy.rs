@@ -1,4 +1,4 @@
-//! Checks the form of documents and code: names in documents exist, docs/bounds.md has the values of the
+//! Checks the form of documents and code: names in documents exist, docs/limits.md has the values of the
 //! source, code and texts keep the project's style.
 //!
 //! Each test collects the violations of one rule. `tidy/exceptions.txt` has the known violations, counted by
@@ -82,13 +82,13 @@ fn the_readme_links_every_page() -> Result<()> {
 }
 
 #[test]
-fn each_row_of_the_limits_is_what_the_source_has() -> Result<()> {
-    limits::check_rows()
+fn the_page_of_limits_is_up_to_date() -> Result<()> {
+    caskade_tests::pages::check(limits::PAGE, &limits::page()?)
 }
 
 #[test]
-fn each_bound_has_a_row_in_the_limits() -> Result<()> {
-    check("limits", "each constant with MAX in its name has a row in docs/bounds.md", limits::without_row()?)
+fn each_bound_has_a_doc_comment() -> Result<()> {
+    check("bounds", "each constant with MAX in its name has a doc comment", limits::undocumented())
 }
 
 #[test]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Maximum number of bytes of a value that is shown.
+// docs/limits.md#administration-and-monitoring: `casktop`: size of a shown value | truncated
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 
 /// Beginning of the entry of [`Snapshot::missing`](crate::model::Snapshot::missing) that says why the history

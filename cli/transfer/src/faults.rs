@@ -9,6 +9,8 @@ use crate::output::note;
 use crate::write::NotWritten;
 
 /// Time for which one step is tried again, before `--finish` fails with its error.
+// docs/limits.md#following-and-standby: Time for which `--finish` repeats a failed step | exit code 2;
+// following continues
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause after the first failure. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);

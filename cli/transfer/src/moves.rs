@@ -33,7 +33,8 @@ use crate::output::{count, note};
 
 /// Duration of a round after which the spare database is near enough for a pause.
 const NEAR: Duration = Duration::from_millis(200);
-/// Time of a pause within which its rounds must begin. The nodes end it after 4 s.
+/// Time of a pause within which its rounds must begin. The nodes end it after 4 s. A later round needs
+/// another attempt.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Time for which the clients work between two attempts to switch.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(2);

@@ -23,7 +23,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, compiler_fence};
 
 use super::platform;
 
-/// Limit of the mappings in a process; [`Mapping::new`] rejects more.
+/// Limit of the mappings in a process; [`Mapping::new`] rejects more. Further files are read with system
+/// calls.
 const MAPPINGS_MAX: usize = 4096;
 
 /// Entry of a mapping in the signal handler's table.

@@ -123,7 +123,7 @@ const ERAS_FLOOR_AT: usize = ERAS_VERSION_AT + size_of::<u32>();
 const ERAS_VERSION_FLOOR_AT: usize = ERAS_FLOOR_AT + size_of::<u64>();
 const ERAS_AT: usize = ERAS_VERSION_FLOOR_AT + size_of::<u64>();
 const ERAS_REMOVED_AT: usize = ERAS_AT + PARTITIONS as usize * size_of::<Era>();
-/// Limit of the files that one eras file lists as removed.
+/// Limit of the files that one eras file lists as removed. Beyond it, the merge fails and is tried again.
 pub(crate) const ERAS_REMOVED_MAX: usize = 1024;
 /// End of the list of removed files, if versions follow; no file has this id.
 const ERAS_SEPARATOR: u64 = u64::MAX;

@@ -22,6 +22,7 @@ use super::{
 /// Format version of a packed file. Other files keep theirs, so that older releases read them.
 const PACKED_VERSION: u32 = 2;
 /// Longest value that is packed. A read may unpack it under the lock of its partition.
+// docs/limits.md#keys-and-values: Value size that compaction compresses | stored uncompressed
 pub(crate) const PACKED_VALUE_BYTES_MAX: usize = 128 << 10;
 /// Longest dictionary.
 pub(crate) const DICTIONARY_BYTES_MAX: usize = 64 << 10;

@@ -19,7 +19,7 @@ use crate::recovery::{Known, MARK_MISSING, QUARANTINED_LISTED_MAX};
 use crate::slots::partition_of;
 use crate::task::progress::Progress;
 
-/// Limit of the keys listed for one damaged stretch.
+/// Limit of the keys listed for one damaged stretch. Further ones are only counted.
 const DAMAGED_KEYS_MAX: usize = 100;
 
 /// Findings about one data file.

@@ -54,7 +54,9 @@ const CODES: u16 = length::code_of(length::LEN_MAX) + 1;
 const EXPIRING: u16 = CODES;
 /// First code of tombstones. They have fewer codes, since tombstones are short.
 const TOMBSTONE: u16 = 2 * CODES;
+/// Highest code of a tombstone, counted from the first one.
 const TOMBSTONE_CODE_MAX: u16 = u16::MAX - TOMBSTONE;
+/// Length of the tombstone of the longest key, in bytes.
 const TOMBSTONE_LEN_MAX: u32 = (RECORD_HEADER_LEN + u16::MAX as usize + TOMBSTONE_VALUE_LEN) as u32;
 const _: () = assert!(length::code_of(TOMBSTONE_LEN_MAX) <= TOMBSTONE_CODE_MAX);
 const EMPTY: Entry = Entry { position: 0, stamp: 0, offset: 0, file: 0, len_and_kind: 0 };
@@ -64,7 +66,7 @@ const BLOCK_SLOTS: usize = 128;
 /// Slots after the last home, for the run that extends beyond it. A longer run, which is rare, adds a block.
 const SLOTS_BEYOND: usize = 32;
 /// Upper bound of the distance of an entry from its home in a table that has shrunk. Positions that are
-/// spread evenly stay far below it.
+/// spread evenly stay far below it. Beyond it, the table keeps its size until half of its entries are gone.
 const DISPLACEMENT_MAX: usize = 1024;
 
 impl Entry {

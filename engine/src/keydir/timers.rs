@@ -13,7 +13,7 @@ use std::ops::Bound;
 
 use crate::expiry;
 
-/// Upper bound of the timers of a block.
+/// Upper bound of the timers of a block. A fuller block splits.
 const BLOCK_TIMERS_MAX: usize = 128;
 /// Number of timers below which a block joins the one before it.
 const BLOCK_TIMERS_MIN: usize = 32;

@@ -57,7 +57,8 @@ const APPEND_OVERHEAD: usize = 256;
 /// Records of a group whose entries are prefetched. More would displace each other from the cache.
 const PREFETCHED_MAX: usize = 1024;
 
-/// Limit of callbacks that wait for another thread to run them, where appends are written inline.
+/// Limit of callbacks that wait for another thread to run them, where appends are written inline. Further
+/// appends fail as overloaded.
 const DELIVERIES_MAX: usize = 1 << 16;
 
 /// Appends that were taken out of the queue to be written and synced together. Later appends wait until they

@@ -27,7 +27,8 @@ const PREALLOCATION_STEP: u64 = 16 << 20;
 /// Bytes of preallocated space that are initialized at once, ahead of short groups.
 const INITIALIZED_STEP: u64 = 256 << 10;
 
-/// Limit in bytes of a short group. For a longer one, writing its space twice costs more than it saves.
+/// Limit in bytes of a short group. For a longer one, writing its space twice costs more than it saves. That
+/// space stays preallocated.
 const SHORT_GROUP_MAX: u64 = 32 << 10;
 
 /// Bytes of the active file that are mapped at once. More would show as memory of this process.

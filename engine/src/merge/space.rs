@@ -28,13 +28,13 @@ const FILE_SHARE: u64 = 4;
 /// Size that a data file may always reach, however few bytes are live; `max_file_size` may set a lower limit.
 const FILE_BYTES_MIN: u64 = 64 << 20;
 
-/// A store is bloated when it has more than twice its live bytes plus this.
+/// A store is bloated when it has more than twice its live bytes plus this. [`LOW_TRIGGER`] then applies.
 const BLOAT_BYTES: u64 = 256 << 20;
 
 /// A store is roomy when it has more than 1.5 times its live bytes, plus this part of `max_file_size`.
 const ROOMY_FILE_SHARE: u64 = 8;
 
-/// Bytes that a merge leaves free on the file system; at most a 64th of it.
+/// Bytes that a merge leaves free on the file system; at most a 64th of it. Its run shrinks to leave them.
 const SPARE_BYTES: u64 = 16 << 20;
 const SPARE_SHARE: u64 = 64;
 

@@ -12,7 +12,7 @@ use crate::record::Version;
 use crate::slots::Partition;
 
 /// Number of a key's values that are tried on each side of a version. One that is ordered again gets a newer
-/// version, and a void one may stand in between.
+/// version, and a void one may stand in between. After them, the former page is unknown.
 const TRIED_MAX: usize = 4;
 
 /// The values of a key that are nearest to a version.

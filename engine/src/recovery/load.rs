@@ -29,7 +29,8 @@ const ONE_BLOCK_BYTES_MAX: u64 = 32 << 10;
 const PASS_FILE_PARTS: u64 = 16;
 /// Bytes of sections that a pass may always load.
 const PASS_BYTES: u64 = 2 << 20;
-/// Upper bound of the passes of one partition. Each reads all its sections.
+/// Upper bound of the passes of one partition. Each reads all its sections. A partition that would need more
+/// loads more in each.
 const PASSES_MAX: u64 = 32;
 
 /// The sections of a block, by file.

@@ -77,6 +77,7 @@ pub struct DatabaseLimit {
 }
 
 /// Smallest limit of a database, in bytes. A lower number probably lacks its unit, and would empty a cache.
+// docs/limits.md#collections-and-databases: Smallest size limit of a database | error
 pub const LIMIT_BYTES_MIN: u64 = 64 << 10;
 
 /// Parses the size of a limit, such as `20G`.

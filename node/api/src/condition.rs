@@ -5,7 +5,7 @@
 
 use crate::{MemberStatus, NodeRow, Nodes, Status};
 
-/// Age in milliseconds above which a report is old.
+/// Age in milliseconds above which a report is old. Its node is then `silent`.
 const REPORT_AGE_MS_MAX: u64 = 10_000;
 /// The same on a node without a lease, which has no other sign of life of its peers: three reports.
 const UNLEASED_REPORT_AGE_MS_MAX: u64 = 3000;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 /// Upper bound of the setting `databases`.
+// docs/limits.md#collections-and-databases: Databases | error
 pub const DATABASES_MAX: u16 = 1024;
 /// A number that no client can select. It holds stored database 0, whose keys have no prefix and so are
 /// always spread, while its former number is kept together.

@@ -12,10 +12,13 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
 /// Maximum memory of an Argon2 hash, in KiB.
+// docs/limits.md#users: Argon2 memory | the ACL rule is rejected
 const ARGON2_MEMORY_KIB_MAX: u32 = 64 * 1024;
 /// Maximum passes over the memory of an Argon2 hash.
+// docs/limits.md#users: Argon2 passes | the ACL rule is rejected
 const ARGON2_PASSES_MAX: u32 = 16;
 /// Maximum lanes of an Argon2 hash.
+// docs/limits.md#users: Argon2 lanes | the ACL rule is rejected
 const ARGON2_LANES_MAX: u32 = 8;
 /// Longest text of an Argon2 hash, in bytes.
 const PHC_BYTES_MAX: usize = 512;

@@ -32,6 +32,8 @@ const INT_16: u8 = 0xc1;
 const INT_32: u8 = 0xc2;
 const LZF: u8 = 0xc3;
 /// Longest value of a node in bytes: a compressed string may claim any length.
+// docs/limits.md#keys-and-values: Value size, also uncompressed in RESTORE; `max_value_bytes` can lower it |
+// error
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
 /// Encodes a file that a Redis server loads. The caller writes the returned bytes one after the other.

@@ -19,6 +19,7 @@ use crate::pool::kept::{Holder, Kept};
 use crate::pool::{Grant, Pool, Share};
 
 /// Bytes of messages that may wait for one subscriber, as in Redis. Above it, its connection ends.
+// docs/limits.md#connections: Messages that wait for one subscriber | the connection is closed
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// Bytes that a waiting message takes beside its text.
 const OVERHEAD_BYTES: usize = 64;
@@ -33,6 +34,7 @@ const PLACES_KEPT: usize = 64;
 /// Bytes that a subscription takes beside its name.
 const TOPIC_BYTES: usize = 448;
 /// Subscriptions of one subscriber.
+// docs/limits.md#connections: Subscriptions of one client | error
 pub const TOPICS_MAX: usize = 100_000;
 /// Sharded channel on which nodes report gaps. A node that does not know it finds no subscriber for it,
 /// because no pattern matches a sharded channel.

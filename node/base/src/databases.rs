@@ -26,6 +26,7 @@ use crate::documents::Document;
 use crate::id::Epoch;
 
 /// Longest stored key in bytes: the limit of a record.
+// docs/limits.md#keys-and-values: Key length; 24 bytes less outside database 0 | error
 const KEY_BYTES_MAX: usize = 65_535;
 /// Pause between two looks at the connections whose commands a change waits for.
 const SETTLE_PAUSE: Duration = Duration::from_millis(1);

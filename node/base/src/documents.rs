@@ -12,6 +12,8 @@ pub use self::settings::SharedSettings;
 use crate::id::{Epoch, NodeId};
 
 /// Maximum length of a document, in bytes. Each state that a node saves or sends contains all documents.
+// docs/limits.md#administration-and-monitoring: Size of all shared users, of all functions, or of all shared
+// settings | error
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// Name of the setting `min_replicas_to_write` in Redis, and among the shared settings.
 pub const MIN_REPLICAS: &str = "min-replicas-to-write";

@@ -84,7 +84,7 @@ pub fn process_stats() -> ProcessStats {
 const FILES_BESIDE: u64 = 512;
 /// Lower bound of that reservation, however few files the system allows.
 const FILES_BESIDE_MIN: u64 = 48;
-/// Connections beyond `max_clients` that are reserved for operators.
+/// Connections beyond `max_clients` that are reserved for operators. Further ones get the error of Redis.
 pub const OPERATOR_CONNECTIONS: u64 = 8;
 
 /// Division of the open files that the system allows this process.

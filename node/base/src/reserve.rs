@@ -18,11 +18,13 @@ use crate::platform;
 
 const NAME: &str = "notes.reserve";
 /// Length of a whole reserve: `BYTES`, or the size of the file system divided by `SHARE` if that is less.
+/// Once it is used up, the node waits.
 const BYTES: u64 = 8 << 20;
 const SHARE: u64 = 32;
 /// Bytes cut off at once: few, because other programs may take freed blocks that the write does not need.
 const PIECE_BYTES: u64 = 32 << 10;
 /// Time for which a write waits for space after the reserve is used up, and the pause between its attempts.
+/// After the wait, the topology log stops and the node ends.
 const PATIENCE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -27,12 +27,14 @@ const KEY_OVERHEAD_BYTES: usize = 192;
 const READER_BYTES: usize = 112;
 /// Copies of a prefix: its connection, this table, and the calls to the other nodes have them.
 const PREFIX_COPIES: usize = 8;
-/// Part of a client's keys that is invalidated at once for want of room, and the upper bound of their number.
+/// Part of a client's keys that is invalidated at once for want of room.
 const EVICTED_PARTS: usize = 64;
+/// Upper bound of the keys of that part.
 const EVICTED_MAX: usize = 64;
 /// Bytes of invalid keys that may wait for one client. Beyond them, all keys are invalidated in their place.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// Prefixes of one client.
+// docs/limits.md#connections: Prefixes of one client with CLIENT TRACKING BCAST | error
 pub const PREFIXES_MAX: usize = 1024;
 
 /// Keys whose cached values are no longer valid.

@@ -9,13 +9,16 @@ use caskade_config::Settings;
 
 /// Bytes that a request may have beyond its largest value (keys, other arguments, further small values), and
 /// a reply beyond the largest value.
+// docs/limits.md#connections: Size by which one request, or the strings of one reply, may exceed
+// `max_value_bytes` | protocol error; the connection is closed, and no part of the reply is sent
 const OVERHEAD_BYTES: usize = 16 << 20;
 
 /// Memory that each connection may use without a grant: half for its buffers, and half for small commands.
 pub(super) const UNRESERVED_BYTES: u64 = 8 << 10;
 /// Part of the pool that all connections together may use in that way.
 const UNRESERVED_PARTS: u64 = 2;
-/// Connections that a node accepts without free memory, so that clients can still read and delete.
+/// Connections that a node accepts without free memory, so that clients can still read and delete. Further
+/// ones need free memory.
 const CONNECTIONS_MIN: u64 = 256;
 
 /// Limits of connections, memory and pipelines. `connections_max`, `idle_s` and the patience can change

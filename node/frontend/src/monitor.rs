@@ -11,8 +11,10 @@ use bytes::Bytes;
 use caskade_data::Monitors;
 
 /// Bytes of an argument that a line shows.
+// docs/limits.md#administration-and-monitoring: MONITOR: length of an argument | truncated
 const ARG_BYTES_MAX: usize = 512;
 /// Length of a line after which it shows no further argument.
+// docs/limits.md#administration-and-monitoring: MONITOR: length of a line | truncated
 const LINE_BYTES_MAX: usize = 4096;
 /// Bytes of the lines of one script's commands. Further commands are only counted.
 const SCRIPT_BYTES_MAX: usize = 64 << 10;

@@ -16,7 +16,7 @@ pub(crate) const EDIT_COST: u64 = 256;
 const SHORT_COST: u64 = 2 << 20;
 /// Further budget for each argument, because each member that a command names may have pages of its own.
 const ARGUMENT_BUDGET: u64 = 4 << 10;
-/// Upper bound of that budget.
+/// Upper bound of that budget. Beyond it, the entry node takes the work.
 pub const SHORT_COST_MAX: u64 = 8 << 20;
 
 impl Failure {

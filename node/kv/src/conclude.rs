@@ -23,8 +23,12 @@ use crate::{
 
 /// Upper bound of the bytes of new values and of answers while a transaction is evaluated. A command of a few
 /// bytes, such as SETRANGE, can create a value of the largest size.
+// docs/limits.md#transactions: Size of the strings that one transaction creates or returns, with those that
+// it overwrites again | error; nothing is changed
 const CREATED_BYTES_MAX: usize = 192 << 20;
 /// The same for pages, and for the replies of commands on collections.
+// docs/limits.md#transactions: Size of the elements that one transaction writes or returns | error; nothing
+// is changed
 const ELEMENT_BYTES_MAX: u64 = 2 << 30;
 
 /// Effects and answer of a transaction.

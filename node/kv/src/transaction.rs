@@ -13,8 +13,16 @@ use super::call::Call;
 use super::{Action, Bitwise, NewEntry, Operation};
 
 /// Maximum number of steps of one transaction.
+// docs/limits.md#transactions: Keys of one MSET, MGET, DEL, UNLINK, EXISTS or TOUCH | error; nothing is
+// changed
+// docs/limits.md#transactions: Commands of one transaction | error; nothing is changed
 pub const STEPS_MAX: usize = 128 * 1024;
 /// Upper bound of the keys of one transaction. Pages do not count.
+// docs/limits.md#transactions: Keys of one transaction | error; nothing is changed
+// docs/limits.md#transactions: Keys of one SORT, with those that its patterns name | error; nothing is
+// changed
+// docs/limits.md#transactions: Keys that one connection watches; their names together must fit into one
+// request | error; the next EXEC fails
 pub const KEYS_MAX: usize = 1 << 20;
 
 /// Several steps, and the watched keys.

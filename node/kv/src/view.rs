@@ -24,8 +24,12 @@ use super::paged;
 use super::stop::Stop;
 
 /// Upper bound of the elements that one command returns, or stores as its result.
+// docs/limits.md#collections-and-databases: Elements that one command returns or stores | error; nothing is
+// changed
 pub const ELEMENTS_MAX: u64 = 1 << 24;
 /// Upper bound of the bytes of the pages that one command reads, and so may keep in memory.
+// docs/limits.md#collections-and-databases: Pages that one command reads, unless it searches a list | error;
+// nothing is changed; use smaller ranges or a scan
 pub const PAGES_READ_BYTES_MAX: u64 = 1 << 30;
 
 /// A command. Its arguments begin with its name, and fit its arity.

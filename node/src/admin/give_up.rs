@@ -16,7 +16,8 @@ use caskade_engine::slots::all_partitions;
 
 use super::Admin;
 
-/// How often the primaries are asked for further damaged records, of which an answer names a part.
+/// How often the primaries are asked for further damaged records, of which an answer names a part. The rest
+/// is only counted.
 const REMOVAL_ROUNDS: u32 = 100;
 
 /// Result of the search for losses.

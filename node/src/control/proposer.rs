@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep_until};
 use super::Control;
 use super::message::{ControlAnswer, ControlRequest};
 
-/// Maximum of changes that wait for the coordinator.
+/// Maximum of changes that wait for the coordinator. Further ones are dropped, and proposed again while they
+/// are due.
 pub(crate) const QUEUE_MAX: usize = 16_384;
 /// Maximum of changes in one entry of the log.
 const ENTRY_MAX: usize = 1024;

@@ -16,7 +16,7 @@ use super::addresses::{Known, client_place, observed_addrs};
 use crate::context::Context;
 use crate::control::ControlAnswer;
 
-/// Maximum of nodes whose uncommitted addresses are kept.
+/// Maximum of nodes whose uncommitted addresses are kept. Further ones are not dialed until there is room.
 const HEARD_ADDRS_MAX: usize = 1024;
 /// Maximum of addresses kept per node: an announcement is bounded only by its message.
 const ADDRS_PER_NODE_MAX: usize = 16;

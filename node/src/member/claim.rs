@@ -29,7 +29,7 @@ const ROUND: Duration = Duration::from_millis(200);
 const LISTEN: Duration = Duration::from_millis(900);
 /// Time limit for the answer to a claim, and time after which a claim is repeated.
 const CLAIM_PAUSE: Duration = Duration::from_secs(5);
-/// Maximum of the addresses that one member dials at a time.
+/// Maximum of the addresses that one member dials at a time. Further ones are not claimed.
 const DIALED_MAX: usize = 64;
 
 /// Returns the cluster that claims this node's address by a request, if the request is a claim.

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 /// Time limit for the answer of a port.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum length of that answer, in bytes.
+/// Maximum length of that answer, in bytes. After a longer one, the peer address is not named.
 const PROBE_BYTES_MAX: u64 = 1 << 20;
 /// First line of a dial of libp2p.
 const DIAL_LINE: &[u8] = b"\x13/multistream/1.0.0\n";

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use caskade_api::Event;
 
-/// Size at which a file of events is full, in bytes. There are two.
+/// Size at which a file of events is full, in bytes. There are two. The older one is then replaced.
 const EVENT_FILE_BYTES_MAX: u64 = 2 << 20;
 
 /// The files of a node's events.

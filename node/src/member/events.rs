@@ -6,7 +6,7 @@ use caskade_api::Event;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Maximum of events kept in memory.
+/// Maximum of events kept in memory. The oldest are dropped.
 const EVENTS_MAX: usize = 5000;
 
 /// The last events, oldest first.

@@ -20,7 +20,8 @@ use crate::control::{ControlAnswer, ControlRequest};
 /// Time limit for handing over the partitions.
 pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for other nodes to complete their copies of partitions that only this node has. With the other
-/// steps it stays below the five minutes that the files in `packaging/` allow for a stop.
+/// steps it stays below the five minutes that the files in `packaging/` allow for a stop. Then the node
+/// stops.
 const COPIES_WAIT_MAX: Duration = Duration::from_secs(240);
 /// Interval at which those copies are checked.
 const COPIES_PAUSE: Duration = Duration::from_millis(50);

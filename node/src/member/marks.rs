@@ -30,7 +30,7 @@ const MAGIC: [u8; 8] = *b"CASKMRK1";
 const MAGIC_CONFIRMED: [u8; 8] = *b"CASKMRK2";
 /// Time for which an idle node does not record that it still serves, in milliseconds.
 const SERVED_STEP_MS: u64 = 60_000;
-/// Maximum of bytes that the decoded file takes.
+/// Maximum of bytes that the decoded file takes. A larger file counts as damaged.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// Contents of the file.

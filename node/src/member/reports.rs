@@ -29,7 +29,7 @@ const INTERVAL_MS: u64 = 1000;
 const HEARD_PER_S_MAX: u64 = 50;
 /// Shortest time between two reports of one node.
 const GAP_MS: u64 = 100;
-/// Maximum of nodes whose reports are kept.
+/// Maximum of nodes whose reports are kept. Further nodes are not shown.
 const HEARD_MAX: usize = 4096;
 /// Age up to which the load in a report counts as present.
 const FRESH_MS: u64 = 3 * INTERVAL_MS;

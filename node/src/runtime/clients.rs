@@ -34,7 +34,8 @@ use super::Node;
 
 /// Slots of one partition.
 const SLOTS_PER_PARTITION: u16 = SLOTS / PARTITIONS;
-/// Longest wait of a start for the coordinator to raise the version of the peer protocol.
+/// Longest wait of a start for the coordinator to raise the version of the peer protocol. Then the node
+/// serves.
 const RAISE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl Node {

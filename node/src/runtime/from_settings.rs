@@ -17,7 +17,7 @@ use caskade_engine::spaces::home_of;
 
 /// Pending writes of one partition at which background work waits.
 const PENDING_MAX: usize = 8192;
-/// Maximum of requests that wait for a primary.
+/// Maximum of requests that wait for a primary. Further ones fail with `TRYAGAIN`.
 const WAITING_MAX: usize = 65_536;
 /// Further ones for each client, whose first commands count in no budget of the front ends.
 const WAITING_PER_CLIENT: usize = 8;

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// Permissions of all users except the owner.
 const OTHERS: u32 = 0o077;
-/// Maximal depth of directories in a data directory.
+/// Maximal depth of directories in a data directory. Deeper ones are left as they are.
 const DEPTH_MAX: usize = 4;
 /// Folders that a file system keeps at the root of a volume. The node cannot change them.
 const OF_THE_VOLUME: [&str; 4] = ["lost+found", ".zfs", ".snapshot", ".snapshots"];

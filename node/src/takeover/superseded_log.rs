@@ -24,7 +24,7 @@ use crate::control::Returning;
 const LOG_FOLDER: &str = "topology";
 const SUPERSEDED: &str = "superseded";
 const RETURNING: &str = "returning";
-/// Maximum of logs that are kept.
+/// Maximum of logs that are kept. Beyond it, the node does not start.
 const KEPT_MAX: u32 = 1000;
 /// Maximum of addresses that are noted for the return to the cluster.
 const ADDRS_MAX: usize = 64;

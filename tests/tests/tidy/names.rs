@@ -1,6 +1,6 @@
 //! Checks the names in backticks of the documents: files, `Type::method` and CONSTANTS must exist.
 //!
-//! Skips blocks of code, and the changelog and the records of decisions, which may name things of the past.
+//! Skips blocks of code, and the changelog, which may name things of the past.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,7 @@ const FOREIGN: [&str; 5] =
 /// A document cannot be read.
 pub(crate) fn missing() -> Result<Vec<Found>> {
     let words = words();
-    let document = |path: &&String| {
-        path.ends_with(".md") && *path != "CHANGELOG.md" && !path.starts_with("docs/decisions/")
-    };
+    let document = |path: &&String| path.ends_with(".md") && *path != "CHANGELOG.md";
     let mut found = Vec::new();
     for path in FILES.iter().filter(document) {
         for (line, name) in names(&read(path)?) {

@@ -17,8 +17,11 @@ const LOOKUP_MS: u64 = 10_000;
 /// Keys that one SCAN examines, and from which on a page is full.
 const PAGE_KEYS: usize = 200;
 /// Time after which a page ends although it is not full: few keys may match among very many.
+// docs/limits.md#administration-and-monitoring: `casktop`: time of the search for one page of keys | the next
+// page continues
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of keys that are read of a slot.
+// docs/limits.md#administration-and-monitoring: `casktop`: keys that it reads of one slot | a notice is shown
 const SLOT_KEYS_MAX: usize = 5_000;
 
 /// The connection for lookups.

@@ -25,7 +25,7 @@ use crate::mirror::continuity::{Era, is_continued, partitions_of_other_content, 
 use crate::mirror::{self, Updated};
 use crate::read_only;
 
-/// Maximum number of names that are tried for the folder.
+/// Maximum number of names that are tried for the folder. Then no backup is made.
 const NAMES_MAX: u32 = 100;
 /// Number of small data files above which they are merged. Each backup adds one, and shares none that is
 /// merged.

@@ -22,6 +22,7 @@ const TEMPORARY_NAME: &str = "backup-owner.tmp";
 /// removal.
 pub(super) const PENDING_NAME: &str = "backup-description.tmp";
 /// Longest description or marker, in bytes.
+// docs/limits.md#administration-and-monitoring: Manifest of a backup in a directory | no backup is made
 const DOCUMENT_BYTES_MAX: u64 = 64 << 20;
 
 /// The content of a marker.

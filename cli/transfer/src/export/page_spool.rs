@@ -27,7 +27,7 @@ use crate::platform::is_in_memory;
 const CHUNK_BYTES: usize = 64 << 10;
 /// Lower bound of the bytes of pages that a bucket is planned for.
 const BUCKET_BYTES_MIN: u64 = 16 << 20;
-/// Multiple of its planned size beyond which a bucket takes no page.
+/// Multiple of its planned size beyond which a bucket takes no page. Further pages are read singly.
 const OVERFILL_MAX: u64 = 4;
 /// Free bytes that the file needs for each live byte of the store, because the output may share its disk.
 const FREE_PER_BYTE: u64 = 4;

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use caskade_engine::spaces::Database;
 
 /// Bytes of memory for the names of changed keys.
+// docs/limits.md#following-and-standby: Memory for the names of changed keys in `--follow` | their whole
+// database is written
 const NAMES_BYTES_MAX: usize = 128 << 20;
 /// Bytes that a name takes besides its own.
 const NAME_OVERHEAD_BYTES: usize = 80;

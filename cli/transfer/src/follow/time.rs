@@ -12,6 +12,8 @@ use crate::collections::head_of;
 /// Time without a write for which `--finish` watches the source at least.
 pub(crate) const QUIET: Duration = Duration::from_millis(250);
 /// Largest accepted difference between two clocks, in milliseconds.
+// docs/limits.md#following-and-standby: Clock difference between source and target of `--follow` | error;
+// nothing is written
 const SKEW_MS_MAX: u64 = 1000;
 
 /// Returns whether a time may have passed on a clock that is as good as the one of `now_ms`; 0 is never.

@@ -16,10 +16,13 @@ use crate::args::ImportArgs;
 use crate::output::{count, json_bytes};
 
 /// Keys of each kind that the report names.
+// docs/limits.md#import: Report: keys named for each kind of omission | further keys are only counted
 pub(super) const NAMED_MAX: usize = 20;
 /// Bytes of a key that the report shows.
+// docs/limits.md#import: Report: length of a key | truncated
 const NAMED_BYTES_MAX: usize = 200;
 /// Kinds that the report counts separately; a source chooses the names of some.
+// docs/limits.md#import: Report: kinds of omissions | further kinds are counted together
 const KINDS_MAX: usize = 100;
 /// Kind of a string that exceeds the limit of every node.
 pub(super) const LONG_VALUE: &str = "string over 64 MiB";

@@ -17,6 +17,7 @@ use super::replay::{Replay, STRING_BYTES_MAX, number};
 /// Longest annotation, or line with a number, in bytes.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 /// Bytes of memory for one command or transaction.
+// docs/limits.md#import: Append-only file: a command or transaction | error; nothing is written
 const COMMAND_BYTES_MAX: usize = 2 << 30;
 
 type Words = Vec<Vec<u8>>;

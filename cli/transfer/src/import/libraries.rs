@@ -18,6 +18,7 @@ use crate::output::count;
 
 const KIND: &str = "library of functions";
 /// Bytes of the names and codes of all libraries that are held in memory.
+// docs/limits.md#import: Function libraries of the source | further libraries are skipped and counted
 const LIBRARIES_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]

@@ -21,6 +21,7 @@ use super::stage::{Content, Entry, Stage};
 use crate::output::count;
 
 /// Longest line of a file in bytes: a value of 64 MiB in which JSON needs six bytes for each.
+// docs/limits.md#import: JSON: length of a line | error; nothing is written
 const LINE_BYTES_MAX: usize = 400 << 20;
 
 /// Reads all lines of a file. Of several lines with one key, the last counts.

@@ -15,6 +15,7 @@ use anyhow::{Context as _, bail, ensure};
 use caskade_api::saved;
 
 /// Longest manifest in bytes.
+// docs/limits.md#import: Append-only file: the manifest of its directory | error; nothing is written
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the files that a path stands for, in their order: those of a manifest or its directory, or itself.

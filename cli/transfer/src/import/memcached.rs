@@ -26,6 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit of a connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the end of a crawl that the server or another client has begun.
+// docs/limits.md#import: Wait for memcached's crawler | error; nothing is written
 const BUSY_MAX: Duration = Duration::from_secs(300);
 /// Pause before the list is requested again.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);

@@ -34,6 +34,7 @@ use super::other_types;
 use super::stage::{AFTER_UNKNOWN, Content, Entry, Stage};
 
 /// Longest string of Redis in bytes.
+// docs/limits.md#import: Append-only file: a word or string | error; nothing is written
 pub(super) const STRING_BYTES_MAX: usize = 512 << 20;
 /// Nothing has expired at time 0. A field of BITFIELD may end 8 bytes after the longest string.
 const AT: At = At {

@@ -21,6 +21,7 @@ use crate::client::{Addr, Client, ClientError, words};
 /// Number of keys that are read and written together.
 const SCANNED: usize = 1000;
 /// Databases that are tried one by one, for a user who may not run INFO.
+// docs/limits.md#import: Databases that are tried if the source's user may not run INFO | exit code 1
 const DATABASES_MAX: u64 = 1024;
 /// Bytes of a collection in the source's memory up to which it is read by DUMP, which blocks the source.
 const DUMPED_BYTES_MAX: u64 = 256 << 20;

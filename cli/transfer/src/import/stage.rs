@@ -23,6 +23,8 @@ use crate::follow::changes::{Changes, narrowed};
 use crate::scratch::{Extent, Scratch};
 
 /// Bytes of changed strings in memory, besides the latest one.
+// docs/limits.md#import: Append-only file: strings in memory during the replay | they move to the temporary
+// file
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// Length from which a changed string stays in memory: each APPEND would otherwise write all of it again.
 const HELD_LEN_MIN: usize = 256;

@@ -6,7 +6,8 @@
 
 use super::{Entry, Table};
 
-/// Upper bound of the entries of a table that is not split. Moving them takes about a millisecond.
+/// Upper bound of the entries of a table that is not split. Moving them takes about a millisecond. A larger
+/// table splits into segments.
 const WHOLE_ENTRIES_MAX: usize = 128 << 10;
 /// Bits of a position that select its segment.
 const SEGMENT_BITS: u32 = 8;

@@ -19,7 +19,7 @@ use super::{Grant, Share, Shortage, Urgency};
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 /// Time without a release after which the answers that wait are taken to wait for the first waiter.
 const LAST_AFTER: Duration = Duration::from_secs(1);
-/// Time without a release after which the first waiter gives up.
+/// Time without a release after which the first waiter gives up. Its request fails.
 const STUCK_MAX: Duration = Duration::from_secs(10);
 /// Longest pause between two tries of a waiter that is far from its turn.
 const PAUSE_MAX: Duration = Duration::from_secs(1);

@@ -10,14 +10,14 @@ use libp2p::identity::Keypair;
 #[derive(Debug, Clone)]
 pub struct NetLimits {
     /// Bytes queued for one peer and class, and bytes held of its calls and answers. One more message may
-    /// exceed it.
+    /// exceed it. Further calls fail with `NotSent`.
     pub queue_bytes_max: usize,
-    /// Calls queued or unanswered for one peer and class.
+    /// Calls queued or unanswered for one peer and class. Further ones fail with `NotSent`.
     pub queue_calls_max: usize,
     /// Open connections of all peers.
     pub connections_max: u32,
     /// Connections that others opened and that are not admitted yet. Beyond this number, the network closes
-    /// one of them for each new one.
+    /// one of them for each new one. It picks the oldest of the address that holds the most.
     pub admissions_max: u32,
 }
 

@@ -36,7 +36,8 @@ pub(super) const READS_PER_TURN: u32 = 32;
 /// Maximum number of body bytes taken from the queue at once. If the write fails, calls left in the queue are
 /// `NotSent`.
 const BATCH_BYTES: usize = 256 * 1024;
-/// Time limit to open a substream, and to receive the first frame of the peer.
+/// Time limit to open a substream, and to receive the first frame of the peer. After it, the link is closed
+/// and tried again.
 const OPEN_MS_MAX: u64 = 5_000;
 /// Attempts to open a substream: a busy peer drops a substream instead of accepting it.
 const OPEN_ATTEMPTS: u32 = 3;

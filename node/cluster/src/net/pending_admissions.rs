@@ -25,6 +25,7 @@ use super::address::socket_addr;
 use super::admission::{AdmissionError, HANDSHAKE_MS_MAX};
 
 /// Maximum number of bytes a connection may send before it is admitted. An admission takes less than 1000.
+/// More close it.
 pub(super) const BYTES_MAX: usize = 16 * 1024;
 
 tokio::task_local! {

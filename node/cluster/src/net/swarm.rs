@@ -45,9 +45,9 @@ use super::{
     address, answer, gossip, node_of, windows,
 };
 
-/// Maximum number of commands queued for the swarm task.
+/// Maximum number of commands queued for the swarm task. Beyond it, gossip is skipped and dials wait.
 const COMMANDS_MAX: usize = 1024;
-/// Time limit for a listener to report its address.
+/// Time limit for a listener to report its address. After it, the node does not start.
 const LISTEN_MS_MAX: u64 = 5_000;
 /// One connection opened by each side, and a reserve for dead connections that are not detected yet.
 const CONNECTIONS_PER_PEER_MAX: u32 = 8;

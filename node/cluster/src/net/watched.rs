@@ -21,7 +21,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use super::silence::Silence;
 
 /// Maximum number of substreams of one connection: four links and gossip in each direction, pings, and a
-/// reserve for reopened ones.
+/// reserve for reopened ones. More end the connection.
 const SUBSTREAMS_MAX: usize = 64;
 
 /// A multiplexer that fails when its connection is silent, or has too many substreams.

@@ -22,7 +22,8 @@ use serde::de::DeserializeOwned;
 pub const FRAME_VERSION: u8 = 1;
 /// Length of a frame's header.
 pub const HEADER_BYTES: usize = 16;
-/// Longest body of a frame: the longest value (64 MiB), its key, and the other fields of the message.
+/// Longest body of a frame: the longest value (64 MiB), its key, and the other fields of the message. A
+/// longer one is not sent; receiving one closes the link.
 pub const BODY_BYTES_MAX: usize = 65 * 1024 * 1024;
 /// Capacity with which the encoding of a message begins: an operation on a small value fits.
 const USUAL_BYTES: usize = 128;

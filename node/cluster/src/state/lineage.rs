@@ -13,9 +13,10 @@ use super::parts::{FIRST_TERMS, LINEAGE};
 use super::started::Run;
 use super::{ClusterState, Rejected};
 
-/// Maximum of stretches in a lineage; a new one replaces the oldest.
+/// Maximum of stretches in a lineage; a new one replaces the oldest. Only marks show an older fork.
 pub const STRETCHES_MAX: usize = 64;
-/// Maximum of stretches of which the state keeps the first terms.
+/// Maximum of stretches of which the state keeps the first terms. Beyond them, the higher version stays of a
+/// key that both branches wrote.
 const FIRST_TERMS_MAX: usize = 8;
 
 /// Consecutive epochs that one process committed as the coordinator.

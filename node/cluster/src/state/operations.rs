@@ -20,11 +20,13 @@ use super::ring::Ring;
 use super::words::counted;
 use super::{Change, ClusterState, Member, MemberStatus, Plan, Rejected};
 
-/// Maximum number of removed members that are remembered; the oldest are forgotten.
+/// Maximum number of removed members that are remembered; the oldest are forgotten. A forgotten one would be
+/// admitted as a new node.
 pub const REMOVED_MAX: usize = 256;
 /// Maximum number of operations in one plan.
 pub const OPERATIONS_MAX: usize = 64;
 /// Maximum number of copies of a key.
+// docs/limits.md#keys-and-values: Replicas of a key, with the primary | error
 pub const COPIES_MAX: u8 = 5;
 /// Largest weight of a member.
 pub const WEIGHT_MAX: u32 = 10_000;

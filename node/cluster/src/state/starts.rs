@@ -19,7 +19,7 @@ use super::started::{Run, Started};
 use super::terms::TERM_MAX;
 use super::{ClusterState, OlderGeneration, PartitionState, Rejected, ReplicaRole};
 
-/// Maximum of starts that the state keeps for one member.
+/// Maximum of starts that the state keeps for one member. The oldest is dropped.
 const STARTS_MAX: usize = 8;
 
 /// One start of a member.

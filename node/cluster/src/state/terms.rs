@@ -8,7 +8,8 @@ use caskade_engine::slots::all_partitions;
 
 use super::{Change, ClusterState, PartitionState};
 
-/// The last term of a partition.
+/// The last term of a partition. A change that would begin another one is void. Flushes use only the first
+/// half of the terms.
 pub const TERM_MAX: Term = (1 << 24) - 1;
 
 impl PartitionState {

@@ -39,7 +39,8 @@ pub(super) const VOTE_NAME: &str = "vote";
 const LOCK_NAME: &str = "LOCK";
 const VOTE: Kind = Kind { magic: *b"CASKVOTE", former: None, version: 1 };
 
-/// Maximum number of jobs queued for the writing thread; openraft itself has only a few outstanding.
+/// Maximum number of jobs queued for the writing thread; openraft itself has only a few outstanding. Beyond
+/// it, openraft waits.
 const QUEUE_JOBS_MAX: usize = 256;
 /// Maximum number of jobs that share one fsync.
 const BATCH_JOBS_MAX: usize = 64;

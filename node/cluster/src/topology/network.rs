@@ -25,9 +25,10 @@ use super::types::{Snapshot, TypeConfig, Vote};
 
 /// Pause before the next attempt to reach an unreachable node.
 const RETRY_MS: u64 = 250;
-/// Time for which a candidate waits for a vote. A voter first syncs twice.
+/// Time for which a candidate waits for a vote. A voter first syncs twice. A later vote does not count.
 const VOTE_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Time for which a node waits for the vote and the last entry of a peer.
+/// Time for which a node waits for the vote and the last entry of a peer. A node whose directory is a copy
+/// then asks again.
 const QUESTION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Carrier of one message to a node and of its answer.

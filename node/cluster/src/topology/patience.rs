@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::types::{Raft, Vote};
 
-/// Longest wait after one event.
+/// Longest wait after one event. Then the voter may stand for election.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Syncs that replace the file of the vote: those of the file and of its directory.
 const SYNCS_OF_A_VOTE: u32 = 2;

@@ -28,8 +28,12 @@ use crate::hash::schedule;
 use crate::row::*;
 
 /// Upper bound of the bytes of a payload: that of a string.
+// docs/limits.md#collections-and-databases: Payload of DUMP or MIGRATE, which is not compressed as it is in
+// Redis | error; use `caskctl export`
 const DUMPED_BYTES_MAX: u64 = 64 << 20;
 /// Upper bound of the bytes of its elements. A payload may be compressed, and a stream has its names once.
+// docs/limits.md#collections-and-databases: Size of a collection: uncompressed in RESTORE, or as stored in
+// DUMP | error; use `caskctl export` or `caskctl import`
 const RESTORED_BYTES_MAX: u64 = 8 * DUMPED_BYTES_MAX;
 
 /// The row of DUMP.

@@ -23,7 +23,7 @@ const OUTDATED: u8 = 0x80;
 const DENSE_LEN: usize = HEADER_LEN + REGISTERS * 6 / 8;
 /// Length beyond which a sketch becomes dense: the default of Redis's `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3000;
-/// Highest rank of a run.
+/// Highest rank of a run. A higher one makes the sketch dense.
 const RUN_RANK_MAX: u8 = 32;
 /// Most registers in a run of a rank.
 const RANK_RUN_MAX: usize = 4;

@@ -26,6 +26,8 @@ const SLACK_BYTES_MAX: u64 = 1 << 20;
 const SHRUNK_BYTES_MIN: u64 = 4 << 20;
 /// Upper bound of the tombstones that the partitions of one primary gain while they lack a copy. Beyond it,
 /// no node evicts.
+// docs/limits.md#collections-and-databases: Keys that one node evicts or deletes while another node is
+// missing | eviction pauses; a cache at its limit answers `TRYAGAIN`
 const HELD_TOMBSTONES_MAX: u64 = 4 << 20;
 
 /// Returns `amount * part / whole`, rounded up; 0 if the whole is 0.

@@ -35,6 +35,7 @@ use crate::shared::{Lease, Shared, full, is_near_whole_second};
 /// Request time-outs for which a stage lasts without a renewal.
 const STAGE_TIMEOUTS: u64 = 24;
 /// Upper bound of the records that one operation of a background job loads. Each load repeats its evaluation.
+/// The rest is read under the lock.
 const BACKGROUND_LOADS_MAX: usize = 512;
 
 /// Immediate result of an operation at its primary.

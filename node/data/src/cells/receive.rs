@@ -255,7 +255,7 @@ fn listed(entries: &[InventoryEntry]) -> Vec<(u64, u64, bool)> {
     entries.iter().map(|entry| (entry.position, entry.version, entry.tombstone)).collect()
 }
 
-/// Upper bound of the positions in a list of the newest records.
+/// Upper bound of the positions in a list of the newest records. Beyond it, all records are listed.
 pub(crate) const NEWEST_MAX: usize = 256 << 10;
 
 /// Lists the newest records of a partition. Takes time in proportion to its keys.

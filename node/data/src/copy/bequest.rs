@@ -26,7 +26,7 @@ use crate::partition::{Phase, version};
 const FAILURES_MAX: u32 = 5;
 /// Upper bound of the versions of one offer.
 const OFFERED_MAX: usize = 128 << 10;
-/// Upper bound of the comparisons of one offer.
+/// Upper bound of the comparisons of one offer. Then the attempt fails.
 const COMPARISONS_MAX: u32 = 64;
 /// Upper bound of the time for which a hand-over waits for the histories of in-sync followers.
 const HEIRS_WAIT_MAX: Duration = Duration::from_secs(30);

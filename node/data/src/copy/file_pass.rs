@@ -20,11 +20,12 @@ use super::copier::{Copier, DueCopy};
 use super::lacking::{Lacking, Spread};
 use super::transfer::{CopyError, Sent, Transfer};
 
-/// Upper bound of the memory of the collected records, beside those of one step.
+/// Upper bound of the memory of the collected records, beside those of one step. Beyond it, they are sent.
 const COLLECTED_BYTES_MAX: u64 = 32 << 20;
 /// Memory of a collected record beside its stored bytes.
 const RECORD_OVERHEAD_BYTES: u64 = 96;
 /// Upper bound of the bytes of unanswered messages; a quarter as many while the pass yields to clients.
+/// Beyond it, the pass waits.
 const UNANSWERED_BYTES_MAX: u32 = 8 << 20;
 /// Bytes that the smallest message counts in that bound.
 const MESSAGE_BYTES_MIN: u64 = 16 << 10;

@@ -18,7 +18,7 @@ use super::transfer::{Sent, Transfer};
 
 /// Interval at which a gathering looks for further copies.
 const GATHER_PAUSE: Duration = Duration::from_millis(10);
-/// Upper bound of the time for which a gathering waits for the next copy.
+/// Upper bound of the time for which a gathering waits for the next copy. Later copies take the next pass.
 const GATHER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a gathering checks whether the pass before it has ended.
 const TURN_PAUSE: Duration = Duration::from_millis(200);

@@ -52,7 +52,7 @@ use crate::partition::{
 use crate::recovery::{LocalKey, MergeRule, MergeVerdict, RecordVersion, TombstoneHorizon, head_of};
 use crate::shared::Shared;
 
-/// Upper bound of the keys in conflict that the event names.
+/// Upper bound of the keys in conflict that the event names. Further ones are only counted.
 const NAMED_MAX: usize = 10;
 /// Upper bound of the keys in conflict that are logged for one returned node; further ones are only counted.
 const LOGGED_MAX: u64 = 1000;

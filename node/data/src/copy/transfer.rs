@@ -34,7 +34,7 @@ pub(super) const ROUNDS_MAX: usize = 8;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Interval of the checks whether the limit of bytes in flight allows further writes.
 pub(super) const ROOM_PAUSE: Duration = Duration::from_millis(5);
-/// Time limit for a peer's answer to one bulk message.
+/// Time limit for a peer's answer to one bulk message. Then the copy begins again, after a pause.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reason why a copy ended early; it starts again while it is due.

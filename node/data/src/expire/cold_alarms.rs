@@ -29,7 +29,7 @@ const LISTINGS_MAX: usize = 4;
 const HASH_RECORDS_MAX: usize = 16;
 /// Hashes whose records it reads together. The older pages of fewer ones would lie too far apart.
 const BATCH_HASHES: usize = 2048;
-/// Upper bound of the bytes that it keeps for these.
+/// Upper bound of the bytes that it keeps for these. A pass does the rest.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
 
 /// The answer to an alarm, and the records that were read for it.

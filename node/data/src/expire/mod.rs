@@ -35,7 +35,8 @@ const WAVE_MS_MAX: u64 = 20;
 const WORKERS_MAX: usize = 8;
 /// Age of a backlog from which on its growth adds a worker in each round.
 const LATE_MS: u64 = 1_000;
-/// Due records after which a round counts only the first ones of each further partition.
+/// Due records after which a round counts only the first ones of each further partition. The backlog is then
+/// understated.
 const COUNTED_MAX: u64 = 4_000_000;
 /// Tombstones below which a wave is followed by a pause.
 const SMALL_WAVE_RECORDS: u64 = 64;

@@ -23,13 +23,14 @@ use crate::cells::{Reply, Role};
 use crate::message::{Answer, DamagedPartition, DamagedRecord, Request};
 use crate::partition::{Phase, SEQUENCE_MAX, Waiter, record};
 
-/// Maximum number of records that one report names.
+/// Maximum number of records that one report names. Further ones are only counted.
 const NAMED_MAX: usize = 1000;
 /// Maximum number of noted records that one round looks for.
 const LOOKED_FOR_MAX: usize = 256;
 /// Maximum number of records that one request removes.
 const REMOVED_MAX: usize = 64;
-/// Time for a removal to find the partition served and the tombstone published.
+/// Time for a removal to find the partition served and the tombstone published. Then the record is left, and
+/// counted.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause before a removal looks again whether the partition is served.
 const SERVED_PAUSE: Duration = Duration::from_millis(20);

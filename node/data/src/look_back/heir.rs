@@ -20,7 +20,8 @@ use crate::partition::{DataBug, records_bytes};
 /// Time after [`InheritStep::Doubt`] within which the primary orders its write: it waits no longer for the
 /// answer.
 const SETTLED_WITHIN_MS: u64 = 20_000;
-/// Upper bound of the wait of one attempt for cluster time, and the pause between two checks.
+/// Upper bound of the wait of one attempt for cluster time, and the pause between two checks. After the wait,
+/// the attempt fails.
 const TIME_WAIT_MAX: Duration = Duration::from_secs(2);
 const TIME_PAUSE: Duration = Duration::from_millis(50);
 /// Time for which a changed period waits for those of other partitions, before it is saved.

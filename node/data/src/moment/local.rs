@@ -31,9 +31,10 @@ const DECISIONS_MS: u64 = 500;
 const DECISIONS_PAUSE: Duration = Duration::from_millis(2);
 /// Bytes of records after which a page ends.
 const PAGE_BYTES: u64 = 256 << 10;
-/// Upper bound of the bytes of the completions of one node.
+/// Upper bound of the bytes of the completions of one node. Beyond it, `caskctl` takes another moment.
 const COMPLETION_BYTES_MAX: u64 = 32 << 20;
 /// Upper bound of their number. Those of a partition share a version, and a store lists them in one step.
+/// Beyond it, `caskctl` takes another moment.
 const COMPLETIONS_MAX: usize = 16_000;
 
 /// A moment by its entry node and its id there.

@@ -23,6 +23,7 @@ use super::message::{MonitorCursor, MonitorPage};
 use super::shared::Shared;
 
 /// Monitors that one node serves at a time.
+// docs/limits.md#administration-and-monitoring: MONITOR connections of one node | error
 pub const MONITORS_MAX: usize = 16;
 
 /// The commands that this node records, and the monitors that it serves.

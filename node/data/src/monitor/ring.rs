@@ -8,6 +8,8 @@ use caskade_base::pool::kept::Holder;
 use crate::message::MonitorLine;
 
 /// Bytes of lines that a node keeps of its own commands, and for each of its monitors.
+// docs/limits.md#administration-and-monitoring: MONITOR lines that wait for one connection | lines are
+// dropped and counted
 const RING_BYTES_MAX: usize = 4 << 20;
 /// Bytes that a line takes beside its text.
 const OVERHEAD_BYTES: usize = 96;

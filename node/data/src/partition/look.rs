@@ -13,8 +13,9 @@ use super::primary::{Phase, Primary};
 use super::surroundings::{Conditions, Surroundings, Unknown};
 use super::version::version;
 
-/// Upper bounds of the budget, and of the memory, of a call that is answered without a grant.
+/// Upper bound of the budget of a call that is answered without a grant.
 const CALL_COST_MAX: u64 = 128 << 10;
+/// Upper bound of its memory. A larger read runs as a transaction.
 const CALL_BYTES_MAX: u64 = 64 << 10;
 
 /// A question about a key.

@@ -13,7 +13,7 @@ use super::action::Writes;
 /// The records of one write. Nearly all writes have one, which needs no allocation.
 pub(super) type Records = SmallVec<Record, 1>;
 
-/// Upper bound of the records of a write that are searched one by one.
+/// Upper bound of the records of a write that are searched one by one. More are indexed.
 const SEARCHED_MAX: usize = 16;
 
 /// Number of the pending writes of a partition from which on it has a [`KeyFilter`].

@@ -25,6 +25,11 @@ use super::transaction::{BATCH_BYTES_MAX, SENT_BYTES_MAX, TOO_MUCH, batch_bytes,
 /// Version of a receipt's layout: this byte, then a [`Receipt`] in bincode.
 const LAYOUT: u8 = 1;
 /// Upper bound of the bytes of a receipt. One whose outcome is larger has none.
+// docs/limits.md#transactions: Reply that is kept for a retry after a failover | a failover yields `UNKNOWN`
+// docs/limits.md#transactions: Popped elements that are kept until they are delivered | undelivered elements
+// do not return to their key
+// docs/limits.md#transactions: Keys that a transaction with a flush writes, at 8 bytes each | error; nothing
+// is changed
 pub(crate) const RECEIPT_BYTES_MAX: usize = 8 << 20;
 /// Time by which a receipt outlasts its request: more than the cluster times of two primaries differ.
 pub(super) const OUTLASTS_MS: u64 = 5_000;

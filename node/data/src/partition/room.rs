@@ -18,7 +18,8 @@ use super::primary::Primary;
 use super::surroundings::{Surroundings, Unknown};
 use super::two_phase::write_bytes;
 
-/// Upper bound of the bytes of a write that needs [`Need::Little`].
+/// Upper bound of the bytes of a write that needs [`Need::Little`]. Such a write fails with `MISCONF` below
+/// half of `disk_minimum`.
 const SMALL_WRITE_BYTES_MAX: u64 = 64 << 10;
 
 impl Need {

@@ -24,14 +24,22 @@ use super::primary::Primary;
 use super::surroundings::{Conditions, Surroundings};
 
 /// Upper bound of the bytes of values that one transaction reads: they are in memory at the same time.
+// docs/limits.md#transactions: Size of the values that one transaction reads | error; nothing is changed
 pub(crate) const READ_BYTES_MAX: usize = 256 << 20;
 /// Upper bound of the records or the answer in one message between nodes. The longest value and its key fit,
 /// and the message's other fields fit into a frame beside them.
+// docs/limits.md#transactions: Writes of strings to one partition, by a transaction over several partitions
+// or a script with undeclared keys | error; nothing is changed
+// docs/limits.md#transactions: Reply that another node forwards | error; nothing is changed
 pub(crate) const SENT_BYTES_MAX: u64 = 66_048 << 10;
 /// Upper bound of the bytes in memory that one transaction answers.
+// docs/limits.md#transactions: Reply of a transaction within one partition | error; nothing is changed
 pub(crate) const OUTCOME_BYTES_MAX: usize = 72 << 20;
 /// Upper bound of the [`batch_bytes`] of all records of one write: below the limits of a frame and of the
 /// log.
+// docs/limits.md#transactions: Writes of a transaction within one partition, unless it writes only one key |
+// error
+// docs/limits.md#transactions: Key names of one transaction in one partition | error
 pub(crate) const BATCH_BYTES_MAX: u64 = 48 << 20;
 /// Upper bound of a record's header in a frame or a data file, bytes.
 pub(super) const BATCH_RECORD_OVERHEAD: u64 = 64;

@@ -42,6 +42,8 @@ const OUTDATED_MS: u64 = 500;
 const DECISION_KEPT_MS: u64 = 60_000;
 /// Upper bound of the bytes of a prepared share, and of all shares in the journal's own record, so that this
 /// fits into one write.
+// docs/limits.md#transactions: Writes to each partition except the one with the most, by a transaction over
+// several partitions | error; nothing is changed
 pub(super) const JOURNAL_BYTES_MAX: u64 = 16 << 20;
 /// Upper bound of the bytes of the shares in that record. Further ones get slots.
 const INLINE_BYTES_MAX: u64 = 1 << 10;

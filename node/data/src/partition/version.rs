@@ -12,7 +12,7 @@ use caskade_engine::spaces::is_internal;
 
 /// Bits of a version that hold the sequence.
 const SEQUENCE_BITS: u32 = 40;
-/// Last sequence of a term: a primary that reaches it needs a new term.
+/// Last sequence of a term: a primary that reaches it needs a new term. One begins at half of it.
 pub(crate) const SEQUENCE_MAX: u64 = (1 << SEQUENCE_BITS) - 1;
 
 /// Number of the last sequences of a term, which serve to take strays back. Terms are renewed far below them.

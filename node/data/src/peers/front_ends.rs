@@ -14,7 +14,8 @@ use super::uses::USED;
 use crate::message::{Answer, Request};
 use crate::shared::Shared;
 
-/// Longest wait for another node's answer: about the time after which a silent node counts as down.
+/// Longest wait for another node's answer: about the time after which a silent node counts as down. A later
+/// node is left out.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Answers a question at once.

@@ -32,7 +32,7 @@ use crate::walk::Walker;
 /// Name of the store's metadata with the epoch of the last confirmed numbering, in decimal.
 const CONFIRMED: &str = "databases";
 /// Longest wait for the nodes to finish their commands under an earlier numbering. All clients wait
-/// meanwhile.
+/// meanwhile. After it, the databases stay as they are.
 const SETTLE_MS_MAX: u64 = 1_500;
 /// Pause between two searches for popped elements that are not confirmed.
 const POPS_PAUSE: Duration = Duration::from_millis(10);

@@ -18,8 +18,9 @@ use crate::copy::{CopyError, Transfer};
 use crate::partition::{DataBug, is_reversal};
 use crate::recovery::{Evidence, WaitReason, check_unshared_tails};
 
-/// Pauses before the second attempt, and the longest one. A source may not have followed the state yet.
+/// Pause before the second attempt. A source may not have followed the state yet.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Time for which the primary may return, if the partition's history would not survive a reassembly.
 const HISTORY_PATIENCE: Duration = Duration::from_secs(30);

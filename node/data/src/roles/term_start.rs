@@ -28,8 +28,9 @@ use crate::recovery::{Evidence, RecordVersion, tail_of};
 /// Time for which the clients wait for the tail to reach a follower. Then it is sent while the primary
 /// serves reads.
 const TAIL_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Pause before the second attempt, and the longest one. A follower may not have followed the state yet.
+/// Pause before the second attempt. A follower may not have followed the state yet.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Time after which a proposal is repeated.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(500);

@@ -32,9 +32,9 @@ use crate::partition::{RENEWAL_MS, popped};
 
 /// Pause after a report or a confirmation that reached no serving primary.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
-/// Longest time for which the confirmation of a delivery is repeated.
+/// Longest time for which the confirmation of a delivery is repeated. Then the elements return to their key.
 const CONFIRMING_MAX: Duration = Duration::from_secs(3_600);
-/// Upper bound of the lanes that a pop tries.
+/// Upper bound of the lanes that a pop tries. Then it fails with `TRYAGAIN`.
 const PASSED_LANES_MAX: usize = 256;
 
 /// A key, and what the clients of its line want.

@@ -16,7 +16,8 @@ use caskade_kv::TransactionId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// Upper bound of the bytes that one census records on one node.
+/// Upper bound of the bytes that one census records on one node. Beyond it, the command fails with
+/// `TRYAGAIN`.
 const RECORDED_BYTES_MAX: usize = 32 << 20;
 /// Bytes of memory for a transaction, or for a change without its key.
 const ITEM_BYTES: usize = 48;

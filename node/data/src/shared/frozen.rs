@@ -21,11 +21,11 @@ use parking_lot::Mutex;
 use super::census::{Census, CensusName};
 use crate::partition::SEQUENCE_MAX;
 
-/// Upper bound of the bytes that one moment keeps on one node.
+/// Upper bound of the bytes that one moment keeps on one node. Beyond it, `caskctl` takes another moment.
 const KEPT_BYTES_MAX: u64 = 128 << 20;
 /// Bytes of memory that a kept record takes besides its content.
 const RECORD_OVERHEAD_BYTES: u64 = 128;
-/// Upper bound of the censuses that are open on one node.
+/// Upper bound of the censuses that are open on one node. Further ones fail with `TRYAGAIN`.
 const CENSUSES_MAX: usize = 4096;
 
 /// The partitions of this node as they were at one moment.

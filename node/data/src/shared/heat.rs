@@ -21,7 +21,8 @@ use parking_lot::Mutex;
 
 /// Operations of which one is counted, on average.
 const SAMPLED_ONE_IN: u32 = 128;
-/// Upper bound of the keys in the table: it has every key with more than a 64th of the operations.
+/// Upper bound of the keys in the table: it has every key with more than a 64th of the operations. A new key
+/// replaces the coldest.
 const HOT_KEYS_MAX: usize = 64;
 /// Upper bound of the counted bytes of a key: keys that begin with the same bytes count as one.
 const HOT_KEY_BYTES_MAX: usize = 1024;

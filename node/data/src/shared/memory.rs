@@ -41,7 +41,8 @@ const POOL_BYTES_MIN: u64 = 4 << 20;
 const CACHE_PARTS: u64 = 32;
 /// Size of a pool that can read a value or change its expiry, as a multiple of the value.
 const VALUE_COPIES: u64 = 4;
-/// Upper bound of that size in percent. A value that needs more was accepted under a higher limit.
+/// Upper bound of that size in percent. A value that needs more was accepted under a higher limit. A full
+/// node cannot change the expiry of such a value.
 const VALUE_PERCENT_MAX: u64 = 64;
 /// Percentage down to which caches evict while keys arrive slowly, and its lower bound while they do not.
 const CACHES_PERCENT: u64 = 60;

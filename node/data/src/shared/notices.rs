@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 /// Upper bound of the queued notices; the oldest are dropped.
 const WAITING_MAX: usize = 256;
-/// Upper bound of the remembered notices, which are not reported again.
+/// Upper bound of the remembered notices, which are not reported again. The oldest are forgotten.
 const REPORTED_MAX: usize = 1024;
 
 /// A notice for the operator.

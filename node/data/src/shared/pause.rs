@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// Longest pause for a moment. A client waits for this, and for the next attempt of its request.
+/// Longest pause for a moment. A client waits for this, and for the next attempt of its request. After it,
+/// `caskctl` tries again.
 pub(crate) const PAUSE_MS_MAX: u64 = 150;
 /// Least time between two pauses.
 const REST_MS: u64 = 150;
-/// Upper bound of the error of cluster time that is waited out on each side of a whole second.
+/// Upper bound of the error of cluster time that is waited out on each side of a whole second. A larger error
+/// makes an undo less exact.
 const MARGIN_MS_MAX: u64 = 50;
 
 /// The pause for the moment of a backup or export.

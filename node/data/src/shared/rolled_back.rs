@@ -5,7 +5,7 @@
 use caskade_api::{RolledBack, escape};
 use parking_lot::Mutex;
 
-/// Upper bound of the keys that an event or the status names.
+/// Upper bound of the keys that an event or the status names. Further ones are only counted.
 const NAMED_MAX: usize = 20;
 /// Upper bound of the bytes of a key that its name shows.
 const NAME_BYTES_MAX: usize = 128;

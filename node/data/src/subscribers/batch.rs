@@ -19,6 +19,7 @@ use tokio::time::Instant;
 /// messages.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that a node has to confirm a batch. It exceeds a lease, so a node that hangs is down before it ends.
+/// Then this node ends the receivers.
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Upper bound of the keys by which a node checks the order of messages.
 pub(super) const PLACES_MAX: usize = 4096;

@@ -21,7 +21,8 @@ use parking_lot::Mutex;
 use crate::message::{Answer, MESSAGE_BYTES_MAX, Request};
 use crate::shared::Shared;
 
-/// Calls that wait for changes at one node: as many changes can be reported within one round trip.
+/// Calls that wait for changes at one node: as many changes can be reported within one round trip. Beyond it,
+/// all keys are invalidated.
 const CALLS: usize = 256;
 /// Pause before this node listens again at a node that lost a call.
 const PAUSE: Duration = Duration::from_millis(200);

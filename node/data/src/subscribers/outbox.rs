@@ -34,7 +34,8 @@ use crate::shared::Shared;
 
 /// Time for which batches take a detour that has worked, before the direct link gets another try.
 const DETOUR_TIME: Duration = Duration::from_secs(10);
-/// Bytes of waiting messages from which on the outbox is full.
+/// Bytes of waiting messages from which on the outbox is full. PUBLISH waits from half of them on. A full
+/// outbox ends the receivers of other messages.
 const OUTBOX_BYTES_MAX: u64 = 64 << 20;
 /// The same as a part of the pool, if that is less.
 const POOL_PARTS: u64 = 16;

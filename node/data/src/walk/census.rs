@@ -29,7 +29,8 @@ use crate::message::{Answer, Request};
 use crate::partition::Phase;
 use crate::shared::{Census, CensusName, Recorded, Tally, Written};
 
-/// Time after which a primary ends a count by itself, because its entry node may be down.
+/// Time after which a primary ends a count by itself, because its entry node may be down. The count then
+/// needs another attempt.
 const COUNT_MS_MAX: u64 = 30_000;
 /// The same for a list.
 const LIST_MS_MAX: u64 = 600_000;

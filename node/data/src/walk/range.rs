@@ -24,6 +24,7 @@ use crate::peers::ask::damaged;
 /// Pause before a page is requested again because a partition was not served.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Upper bound of the keys of one page.
+// docs/limits.md#keys-and-values: Keys of one CASK.RANGE or CASK.PREFIX call | the next call continues
 const PAGE_KEYS_MAX: usize = 10_000;
 
 /// One page of keys in key order.

@@ -16,6 +16,7 @@ use super::rules::{self, RulesError};
 use super::user::{User, user_name};
 
 /// Longest file that is read or written, in bytes.
+// docs/limits.md#users: ACL file | error
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Failure to load or save the file. The users in memory are unchanged.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// Maximum number of entries (Redis's `acllog-max-len`).
+/// Maximum number of entries (Redis's `acllog-max-len`). The oldest are dropped.
 const ENTRIES_MAX: usize = 128;
 /// Time within which equal denials share an entry, in milliseconds.
 const GROUP_MS: u64 = 60_000;

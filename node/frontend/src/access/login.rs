@@ -15,6 +15,7 @@ use super::throttle::Guess;
 use super::{Access, DEFAULT};
 
 /// Longest password, in bytes; a longer one counts as wrong.
+// docs/limits.md#users: Length of a password | the login fails
 const PASSWORD_BYTES_MAX: usize = 64 * 1024;
 /// Stands in logs for a name that no user has. No user can have this name, because it has blanks.
 const NO_SUCH_USER: &str = "(no such user)";

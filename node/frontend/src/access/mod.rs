@@ -51,6 +51,7 @@ use self::throttle::Throttle;
 use self::user::user_name;
 
 /// Maximum number of users.
+// docs/limits.md#users: Users | error
 const USERS_MAX: usize = 10_000;
 /// Maximum number of slow hashes computed at one time.
 const SLOW_MAX: usize = 2;

@@ -11,8 +11,10 @@ use super::lacking::is_lacking;
 use super::user::{CommandRule, KeyPattern, Named, Selector, User};
 
 /// Maximum number of a user's passwords, patterns, rules for commands and selectors together.
+// docs/limits.md#users: Rules of one user | error
 const RULES_MAX: usize = 4096;
 /// Longest rule, in bytes.
+// docs/limits.md#users: Length of a rule | error
 const RULE_BYTES_MAX: usize = 64 * 1024;
 
 /// Error in a rule, with Redis's text.

@@ -22,9 +22,10 @@ const TRIED_UP_TO: f64 = 9.0;
 const FORGIVEN_IN: Duration = Duration::from_secs(10);
 /// Additional delay of the reply for each failure above `UNDELAYED_UP_TO`.
 const DELAY_STEP: Duration = Duration::from_millis(250);
-/// Maximum number of addresses in the table.
+/// Maximum number of addresses in the table. The one with the fewest failures is dropped.
 const ADDRESSES_MAX: usize = 4096;
-/// Upper bound of the wrong passwords that are remembered for one address.
+/// Upper bound of the wrong passwords that are remembered for one address. The oldest is forgotten, and
+/// counts again.
 const REMEMBERED_MAX: usize = 64;
 
 /// A user's name and a password, as a log-in has sent them.

@@ -17,6 +17,7 @@ const BY_KEY_MAX: usize = 8192;
 /// Commands that a connection may have in flight without the budget.
 const DEPTH_MIN: usize = 8;
 /// Commands that a connection in the full order may always have. Their slice keeps to the window itself.
+/// Further ones wait.
 const SLICE_MIN: usize = 64;
 /// Part of the unused budget that one connection may take.
 const PARTS: usize = 8;

@@ -29,7 +29,7 @@ use crate::stats::{Cut, Stats};
 const STALL: Duration = Duration::from_millis(100);
 /// Time without progress of a write after which a client at the limit of memory is given up.
 const STALL_MAX: Duration = Duration::from_secs(2);
-/// Longest time for which input is discarded.
+/// Longest time for which input is discarded. Then the connection is closed.
 const DISCARD_MAX: Duration = Duration::from_secs(5);
 /// Bytes of one read.
 const CHUNK_BYTES: usize = 16 * 1024;

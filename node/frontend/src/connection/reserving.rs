@@ -24,7 +24,8 @@ const LONG_REQUEST_BYTES: usize = 128 << 10;
 const GROWTH_PARTS: usize = 4;
 /// Memory that a byte of short commands takes in an open transaction.
 const QUEUED_COPIES: usize = 4;
-/// Memory up to which a request of unknown length is taken to have arrived. A full socket has more.
+/// Memory up to which a request of unknown length is taken to have arrived. A full socket has more. A larger
+/// one queues for its turn.
 const ARRIVED_BYTES_MAX: u64 = 512 << 10;
 
 /// Returns whether a buffer is larger than those of pipelines, and so grows only when it is full.

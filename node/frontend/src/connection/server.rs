@@ -32,13 +32,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time a rejected client gets to read the reason.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Clients that are rejected at one time with [`REFUSAL_TIMEOUT`] to read the reason.
+/// Clients that are rejected at one time with [`REFUSAL_TIMEOUT`] to read the reason. Further ones get it
+/// without a wait.
 const REFUSALS_MAX: usize = 64;
 /// Time a client gets to read the reason when the node has no file descriptor for other clients.
 const SHORT_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Interval at which the lack of file descriptors or of memory is logged.
 const SHORT_LOGGED_EVERY: Duration = Duration::from_secs(10);
-/// Maximum reads of a rejected client's input, which is dropped.
+/// Maximum reads of a rejected client's input, which is dropped. Then the connection is closed.
 const UNREAD_READS_MAX: usize = 64;
 /// Receive buffer of a client's socket, which Linux doubles. It would else grow to 6 MiB or more.
 const RECEIVE_BYTES_MAX: usize = 128 << 10;

@@ -18,7 +18,7 @@ use caskade_engine::spaces::home_of;
 use caskade_kv::Failure;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-/// Upper bound of an offset, so that versions stay positive integers of RESP.
+/// Upper bound of an offset, so that versions stay positive integers of RESP. A change beyond it is refused.
 const OFFSET_MAX: u64 = 1 << 62;
 /// A version that is below those of all terms, and that no record has.
 const OUTDATED: u64 = (1 << 40) - 1;

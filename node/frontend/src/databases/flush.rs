@@ -24,7 +24,8 @@ use crate::node::Node;
 const IN_FLIGHT_MAX: usize = 256;
 /// Keys from which on partitions are dropped. That gives readers of changes a gap.
 const LARGE_KEYS: u64 = 50_000;
-/// Longest time for which a node tries a flush without removing a key. It outlasts a failover.
+/// Longest time for which a node tries a flush without removing a key. It outlasts a failover. Then the
+/// client gets `UNKNOWN`, and the next node continues the flush.
 const STUCK_MAX: Duration = Duration::from_secs(15);
 /// Pause after a failed count or walk.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -30,7 +30,7 @@ use super::node::Node;
 
 /// Time after which a hold, or the pause of a database, counts as abandoned.
 const HOLD_MAX: Duration = Duration::from_secs(4);
-/// Longest wait of a command for the end of a hold.
+/// Longest wait of a command for the end of a hold. Then it fails with `TRYAGAIN`.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// The database of a connection.

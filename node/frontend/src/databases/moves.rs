@@ -23,9 +23,10 @@ use tokio::time::timeout;
 use super::{ChangeError, WAIT_MAX, keys_of, release, replace, unchanged};
 use crate::node::Node;
 
-/// Maximum of the requests to sync before one switch.
+/// Maximum of the requests to sync before one switch. Then it fails with `TRYAGAIN`.
 const SYNC_ROUNDS_MAX: u32 = 2;
-/// Longest search for changes before a switch. All clients wait for the last one.
+/// Longest search for changes before a switch. All clients wait for the last one. A longer one fails with
+/// `TRYAGAIN`.
 pub(super) const CHECK_MAX: Duration = Duration::from_millis(1_500);
 /// Partitions that it reads one after the other. Such groups are read concurrently.
 const CHECKED_IN_TURN: usize = 16;

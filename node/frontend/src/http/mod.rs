@@ -38,11 +38,11 @@ use super::starting::Start;
 
 /// Open connections; further ones wait in the system's queue.
 const CONNECTIONS_MAX: usize = 64;
-/// Time that a client gets to send the headers of a request.
+/// Time that a client gets to send the headers of a request. Then its connection is closed.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a connection is closed, whatever it does.
 const CONNECTION_MAX: Duration = Duration::from_secs(600);
-/// Bytes of the headers of a request.
+/// Bytes of the headers of a request. More close the connection with an error.
 const HEADER_BYTES_MAX: usize = 16 << 10;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

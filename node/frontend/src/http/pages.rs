@@ -19,6 +19,7 @@ use crate::node::{AdminRequest, Node};
 use crate::starting::Wait;
 
 /// Events that `/v1/events` returns.
+// docs/limits.md#administration-and-monitoring: Events of `/v1/events` | only the newest are returned
 const EVENTS_MAX: usize = 1000;
 const JSON: &str = "application/json";
 

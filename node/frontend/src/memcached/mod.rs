@@ -35,4 +35,5 @@ pub use self::protocol::serve;
 /// Reply to `version`: the memcached release whose protocol this is, and Caskade's version.
 const VERSION: &str = concat!("1.6.18-caskade-", env!("CARGO_PKG_VERSION"));
 /// Longest key of a request, bytes.
+// docs/limits.md#keys-and-values: Key length on the memcached port | error
 const KEY_BYTES_MAX: usize = 250;

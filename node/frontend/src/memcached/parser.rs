@@ -11,9 +11,9 @@ use super::form::Form;
 use super::request::{Line, Request, Store, refuse, refuse_unless};
 use super::text;
 
-/// Longest line, in bytes, except lines that name many keys.
+/// Longest line, in bytes, except lines that name many keys. A longer one closes the connection.
 const LINE_BYTES_MAX: usize = 8 * 1024;
-/// Longest line that names many keys, in bytes.
+/// Longest line that names many keys, in bytes. A longer one closes the connection.
 const KEYS_LINE_BYTES_MAX: usize = 1024 * 1024;
 /// Commands that may name many keys.
 const MANY_KEYS: [&[u8]; 4] = [b"get ", b"gets ", b"gat ", b"gats "];

@@ -16,7 +16,7 @@ use super::state::ServerState;
 use crate::access::categories::Categories;
 use crate::access::{Asked, Session};
 
-/// Time until which a client must send its first administrative command.
+/// Time until which a client must send its first administrative command. Then its connection is closed.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection that was accepted for an operator.

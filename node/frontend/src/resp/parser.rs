@@ -17,6 +17,8 @@ use caskade_kv::parse_integer;
 use crate::limits::ClientLimits;
 
 /// Longest line, inline command or length, in bytes (Redis's `PROTO_INLINE_MAX_SIZE`).
+// docs/limits.md#connections: Length of an inline command, or of another protocol line | protocol error; the
+// connection is closed
 pub(super) const LINE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum commands of one batch.
 const BATCH_COMMANDS_MAX: usize = 1024;
@@ -24,10 +26,15 @@ const BATCH_COMMANDS_MAX: usize = 1024;
 const SPANS_KEPT_MAX: usize = 16 * 1024;
 
 /// Maximum arguments of one command (Redis's limit).
+// docs/limits.md#connections: Arguments of one request | protocol error; the connection is closed
 const ARGS_MAX: usize = 1024 * 1024;
 /// Maximum arguments of a command from a client that has not logged in (Redis's limit).
+// docs/limits.md#connections: Arguments of one request before the login | protocol error; the connection is
+// closed
 const ANONYMOUS_ARGS_MAX: usize = 10;
 /// Longest argument of a client that has not logged in, in bytes (Redis's limit).
+// docs/limits.md#connections: Length of an argument before the login | protocol error; the connection is
+// closed
 const ANONYMOUS_BULK_BYTES_MAX: usize = 16 * 1024;
 
 /// Limits of a request.

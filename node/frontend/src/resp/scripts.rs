@@ -22,6 +22,7 @@ use super::REDIS_VERSION;
 use crate::script::{Commands, Habit, Habits, Interpreter, Program, Registered, Reply, Script, Void, Watch};
 
 /// Longest time of one run.
+// docs/limits.md#lua: Time of one run of a script | error; nothing is changed
 pub(super) const RUN_MAX: Duration = Duration::from_secs(5);
 /// Longest time of a run on a client's thread.
 pub(super) const SHORT_RUN: Duration = Duration::from_micros(250);
@@ -39,6 +40,8 @@ const TURN_PAUSE: Duration = Duration::from_millis(1);
 /// Redis 7.4, but never the newest. A node with little memory has a lower bound.
 const KNOWN_BYTES_MAX: usize = 16 << 20;
 /// Total size of the scripts of SCRIPT LOAD, in bytes. They stay until SCRIPT FLUSH; more are refused.
+// docs/limits.md#lua: Size of all scripts of SCRIPT LOAD; less on a node with [little
+// memory](failures.md#memory-runs-low) | further loads fail until SCRIPT FLUSH
 const LOADED_BYTES_MAX: usize = 256 << 20;
 /// Memory of a known script beside its source.
 const ENTRY_BYTES: usize = 512;

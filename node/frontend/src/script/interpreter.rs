@@ -8,7 +8,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value, VmState};
 
 use super::result::from_lua;
-use super::run::{LIBRARY, MEMORY_MAX, NOT_ENOUGH, Run, SCRIPT, Watch, ended, note_error, raise_reply};
+use super::run::{LIBRARY, MEMORY_BYTES_MAX, NOT_ENOUGH, Run, SCRIPT, Watch, ended, note_error, raise_reply};
 use super::{Commands, Habits, Reply, Void, native, stack};
 
 /// Memory with which an interpreter is kept for further scripts, in bytes.
@@ -92,7 +92,7 @@ impl Interpreter {
     pub(crate) fn new(version: &str) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        lua.set_memory_limit(MEMORY_MAX)?;
+        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         let native = native::table(&lua, version)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let (run, load, call, globals) = prelude.call(native)?;
@@ -201,14 +201,14 @@ impl Interpreter {
         let used = self.lua.used_memory();
         let granted = usize::try_from(commands.memory_bytes()).unwrap_or(usize::MAX);
         let granted = granted.saturating_add(used + used.min(GARBAGE_BYTES));
-        self.lua.set_memory_limit(MEMORY_MAX.min(granted)).map_err(|error| failed(&error))?;
+        self.lua.set_memory_limit(MEMORY_BYTES_MAX.min(granted)).map_err(|error| failed(&error))?;
         watch.ended().map_or(Ok(()), |why| Err(Void(why.to_owned())))?;
         let arguments =
             lists.map(|(keys, arguments)| (code, keys, arguments)).map_err(|error| failed(&error))?;
         let mut commands = Some(commands);
         let ended = self
             .attempt(how, arguments, (&mut commands, granted), watch, |value| from_lua(&self.lua, &value));
-        self.lua.set_memory_limit(MEMORY_MAX).map_err(|error| failed(&error))?;
+        self.lua.set_memory_limit(MEMORY_BYTES_MAX).map_err(|error| failed(&error))?;
         let ended = ended?;
         // Redis has no such limit, so programs do not expect that only the writes before it take effect.
         if let Err((text, _)) = &ended

@@ -8,10 +8,13 @@ use super::run::{raise, step};
 use super::stack::{self, Token};
 
 /// Tables within tables that are written; deeper ones are written as nil, as in lua-cmsgpack.
+// docs/limits.md#lua: Nested tables that `cmsgpack` writes | written as nil
 const WRITTEN_DEPTH_MAX: usize = 16;
 /// Nested arrays and maps that are read.
+// docs/limits.md#lua: Nested arrays and maps that `cmsgpack` reads | error
 const READ_DEPTH_MAX: usize = 200;
 /// Values that one call returns, as in lua-cmsgpack.
+// docs/limits.md#lua: Values that `cmsgpack` returns at once | error
 const VALUES_MAX: usize = 7_000;
 
 const BAD: &str = "Bad data format in input.";

@@ -6,8 +6,10 @@
 use std::ops::Range;
 
 /// Captures of one pattern, as in Lua.
+// docs/limits.md#lua: Captures of a Lua pattern | error
 const CAPTURES_MAX: usize = 32;
 /// Nested calls of the matcher.
+// docs/limits.md#lua: Nested parts of a Lua pattern | error
 const DEPTH_MAX: usize = 200;
 /// Steps between two checks of the time.
 const CHECK_STEPS: u64 = 1 << 16;

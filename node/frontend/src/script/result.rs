@@ -14,6 +14,7 @@ use super::run::{NOT_ENOUGH, Run, step};
 use super::{Reply, Void};
 
 /// Depth of nested tables that a reply may have, as in Redis.
+// docs/limits.md#lua: Nested tables in a script's reply | error
 const DEPTH_MAX: c_int = 1000;
 /// The depth for which the stack gets room at first.
 const USUAL_DEPTH: c_int = 8;

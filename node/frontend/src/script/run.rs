@@ -16,17 +16,24 @@ use super::{Commands, Reply};
 pub(super) const SCRIPT: &str = "user_script";
 /// Name of the code of a library in the texts of errors.
 pub(super) const LIBRARY: &str = "user_function";
-/// Calls between a function of the environment and the script that called it.
+/// Calls between a function of the environment and the script that called it. Beyond it, an error names no
+/// line.
 const LEVELS_MAX: usize = 16;
 
 /// Maximum memory of one interpreter, and of a value that a function in Rust builds for it, in bytes.
-pub(super) const MEMORY_MAX: usize = 128 << 20;
+// docs/limits.md#lua: Memory of one script, of its reply, and of each text that a library builds | error;
+// nothing is changed, unless the script catches it
+pub(super) const MEMORY_BYTES_MAX: usize = 128 << 20;
 /// Further memory, and further time, for each unit of [`Commands::size`].
 const EARNED_BYTES: u64 = 4;
 const EARNED_NS: u64 = 100;
 /// Upper bound of that memory.
+// docs/limits.md#lua: Memory that a script gains if its commands read or write much data | error; nothing is
+// changed, unless the script catches it
 const EARNED_BYTES_MAX: u64 = 2 << 30;
 /// Upper bound of that time.
+// docs/limits.md#lua: Time that a script gains if its commands read or write much data | error; nothing is
+// changed
 const EARNED_TIME_MAX: Duration = Duration::from_secs(120);
 /// Size from which a run counts as one on large data.
 const LARGE_SIZE: u64 = 1 << 20;
@@ -151,7 +158,7 @@ impl Run {
             json: JsonSettings::default(),
             random: None,
             reply: None,
-            memory_max: MEMORY_MAX,
+            memory_max: MEMORY_BYTES_MAX,
         }
     }
 
@@ -159,7 +166,8 @@ impl Run {
     pub(super) fn allow_for(&mut self, lua: &Lua, size: u64) {
         if let Some(known) = self.watch.size.as_ref().filter(|_| size >= LARGE_SIZE) {
             known.store(size, Ordering::Relaxed);
-            self.memory_max = MEMORY_MAX + size.saturating_mul(EARNED_BYTES).min(EARNED_BYTES_MAX) as usize;
+            self.memory_max =
+                MEMORY_BYTES_MAX + size.saturating_mul(EARNED_BYTES).min(EARNED_BYTES_MAX) as usize;
             // This fails only for an interpreter without a limit.
             drop(lua.set_memory_limit(self.memory_max.min(self.granted)));
         }
@@ -191,7 +199,7 @@ pub(super) fn step(lua: &Lua, bytes: usize) -> Result<(), &'static str> {
     if bytes <= UNCHECKED_BYTES && !is_due {
         return Ok(());
     }
-    if bytes > MEMORY_MAX && lua.app_data_ref::<Run>().is_none_or(|run| bytes > run.memory_max) {
+    if bytes > MEMORY_BYTES_MAX && lua.app_data_ref::<Run>().is_none_or(|run| bytes > run.memory_max) {
         return Err(NOT_ENOUGH);
     }
     let Some(run) = lua.app_data_ref::<Run>() else { return Ok(()) };

@@ -7,6 +7,7 @@ use super::run::{raise, step};
 /// Size of an integer in a layout, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
 /// Values that `unpack` returns at once: Lua's stack takes no more.
+// docs/limits.md#lua: Values that `struct.unpack` returns at once | error
 const VALUES_MAX: usize = 8_000;
 /// Alignment of `!` without a number, in bytes.
 const ALIGNMENT: usize = 8;

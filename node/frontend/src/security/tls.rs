@@ -33,8 +33,10 @@ use super::verifier::Verifier;
 /// Interval at which the files are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Longest time of a handshake.
+// docs/limits.md#connections: Time of a TLS handshake | the connection is closed
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Maximum handshakes at one time.
+// docs/limits.md#connections: TLS handshakes at one time | the connection is closed
 const HANDSHAKES_MAX: usize = 1024;
 /// Longest accepted file.
 const FILE_BYTES_MAX: u64 = 1 << 20;

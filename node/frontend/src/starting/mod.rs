@@ -30,7 +30,7 @@ use super::security::{EarlyInput, Held, Security, Stream};
 use crate::connection::server::{ACCEPT_PAUSE, refuse};
 
 /// Time from the opening of the ports for which connections wait for a start that makes progress. It covers
-/// an election, and is shorter than the time limit of `caskctl`.
+/// an election, and is shorter than the time limit of `caskctl`. Then clients get errors.
 const HOLD_MAX: Duration = Duration::from_secs(4);
 /// The same time if the node waits for a node that is missing, and may have been started with it.
 const HOLD_FOR_OTHERS_MAX: Duration = Duration::from_secs(2);

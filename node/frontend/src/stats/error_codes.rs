@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 const CODE_BYTES_MAX: usize = 23;
 /// Different codes that a connection counts under their names between two writes to its client.
 const RECENT_CODES_MAX: usize = 4;
-/// Different codes that a node counts under their names.
+/// Different codes that a node counts under their names. Further ones count as `OTHER`.
 const CODES_MAX: usize = 128;
 /// The name for all codes beyond these bounds.
 const OTHER: &str = "OTHER";

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Maximum samples of LATENCY HISTORY, one per second with a slow command, as in Redis.
+/// Maximum samples of LATENCY HISTORY, one per second with a slow command, as in Redis. The oldest are
+/// dropped.
 const SAMPLES_MAX: usize = 160;
-/// Upper limit of the log's length, whatever `slowlog-max-len` is.
+/// Upper limit of the log's length, whatever `slowlog-max-len` is. The oldest entries are dropped.
 pub const ENTRIES_MAX: u64 = 100_000;
 /// Bytes of a key that an entry shows, as in Redis.
 const SLOW_KEY_BYTES_MAX: usize = 128;

@@ -10,7 +10,7 @@ use super::string::{Paged, is_paged};
 use super::{Anchor, Collection, Head, PAGE_BYTES, Pointer, Source, Writes, alarm, plain};
 use crate::{NewEntry, Stop, is_head, sized};
 
-/// Upper bound of the bytes of the elements that a copy holds in memory.
+/// Upper bound of the bytes of the elements that a copy holds in memory. A larger copy is staged.
 pub const COPY_BYTES_MAX: u64 = 4 << 20;
 /// Upper bound of the pages of one batch of a walk.
 const BATCH_PAGES_MAX: usize = 1024;

@@ -27,9 +27,10 @@ const STAGE_LAYOUT: u8 = 2;
 const FREE_RANGES_MAX: usize = 16;
 /// Page numbers by which a ceiling grows at least.
 const CEILING_STEP: u64 = 16;
-/// Upper bound of the free numbers that a staged head keeps: each one is looked up.
+/// Upper bound of the free numbers that a staged head keeps: each one is looked up. The others are not used
+/// again.
 const ADOPTED_NUMBERS_MAX: u64 = 1 << 16;
-/// Upper bound of a stored page number or ceiling.
+/// Upper bound of a stored page number or ceiling. A higher one counts as damage.
 const NUMBER_MAX: u64 = 1 << 56;
 
 /// The type of a collection.

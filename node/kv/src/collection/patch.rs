@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use super::{Head, Pointer};
 
-/// Upper bound of the bytes of the pages of one patch. They are one write.
+/// Upper bound of the bytes of the pages of one patch. They are one write. A larger change is staged.
 pub const PATCH_BYTES_MAX: u64 = 32 << 20;
 /// Upper bound of the pages that one patch writes, of those that it replaces or removes, and of the numbers
-/// that it skips.
+/// that it skips. A larger change is staged.
 pub const PATCH_PAGES_MAX: usize = 1 << 16;
 
 /// The result of comparing a new head with the stored one.

@@ -21,9 +21,11 @@ use super::leaf::Leaf;
 use super::pages::Pointer;
 use crate::varint;
 
-/// Upper bound of the levels above the leaves. It bounds the recursion on foreign bytes.
+/// Upper bound of the levels above the leaves. It bounds the recursion on foreign bytes. More count as
+/// damage.
 const HEIGHT_MAX: u8 = 48;
 /// Upper bound of the items, and of the bytes, that a stored node may claim: their sums must not overflow.
+/// More count as damage.
 const TOTAL_MAX: u64 = 1 << 56;
 /// Fewest children of an inner node that is split. Long separators must not make a tree a chain.
 const SPLIT_CHILDREN: usize = 4;

@@ -17,8 +17,9 @@ const BATCH_BYTES_MAX: u64 = 1 << 20;
 
 /// Leaves that a walk through a range names at first. It may stop anywhere, as LPOS does.
 const FIRST_LEAVES: usize = 32;
-/// Factor by which each further batch of a walk may be larger, and the upper bound of its leaves.
+/// Factor by which each further batch of a walk may be larger.
 const LEAVES_GROWTH: usize = 4;
+/// Upper bound of the leaves of one batch.
 const LEAVES_MAX: usize = 512;
 /// Parents of later leaves that a batch names.
 const PARENTS_AHEAD: usize = 8;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::Dated;
 
-/// Size at which the file is full, in bytes; about twice that of all kept samples.
+/// Size at which the file is full, in bytes; about twice that of all kept samples. It is then rewritten.
 const LOAD_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The file of a node's load.

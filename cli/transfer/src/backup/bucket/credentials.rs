@@ -35,7 +35,8 @@ use super::settings::Settings;
 
 /// Longest file with profiles, and longest answer with credentials, in bytes.
 pub(super) const TEXT_BYTES_MAX: u64 = 4 << 20;
-/// Longest wait for a connection to the metadata service, which most machines do not have.
+/// Longest wait for a connection to the metadata service, which most machines do not have. A failed renewal
+/// is tried again.
 const METADATA_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of profiles that take their credentials from each other.
 const ROLES_MAX: u32 = 8;

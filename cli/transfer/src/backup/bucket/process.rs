@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use reqsign_core::{CommandExecute, CommandOutput, Error};
 
-/// Longest run of a profile's `credential_process`.
+/// Longest run of a profile's `credential_process`. Then it is killed.
 const PROCESS_TIME_MAX: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(10);
 

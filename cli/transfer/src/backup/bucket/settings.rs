@@ -14,7 +14,8 @@ use ureq::Agent;
 use ureq::http::Uri;
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
-/// Longest time without progress of a request, unless [`STALL_VARIABLE`] sets another.
+/// Longest time without progress of a request, unless [`STALL_VARIABLE`] sets another. Then it is tried
+/// again.
 const STALL_MAX: Duration = Duration::from_secs(30);
 const STALL_VARIABLE: &str = "CASKCTL_S3_STALL_MS";
 /// Number of times that a request is sent while the store or the network fails, unless `AWS_MAX_ATTEMPTS`

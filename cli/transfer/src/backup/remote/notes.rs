@@ -22,7 +22,7 @@ use super::manifest::{Chain, ID_DIGITS, is_hex, random_id};
 const NOTES: &str = "notes/";
 /// Age at which a running command writes its note again.
 const RENEW_AFTER: Duration = Duration::from_secs(600);
-/// Age from which a note counts as that of a command that has ended.
+/// Age from which a note counts as that of a command that has ended. It is then revoked.
 const NOTE_AGE_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Longest note, in bytes.
 const NOTE_BYTES_MAX: u64 = 256 << 20;

@@ -19,7 +19,7 @@ use super::manifest::{FILES, Object, SEGMENTS};
 
 /// Bytes that one request reads of an object.
 const PIECE_BYTES: u64 = 1 << 20;
-/// Maximum number of pieces in memory.
+/// Maximum number of pieces in memory. A dropped one is read again.
 const PIECES_MAX: usize = 128;
 /// Bytes that pass at a time, so that a low rate makes no pause that a store takes for a stall.
 const STEP_BYTES: usize = 16 << 10;

@@ -31,10 +31,12 @@ const SEGMENT_BYTES: usize = 8 << 20;
 /// Bytes of one partition that make a segment of their own, so that a restore reads them together.
 const ALONE_BYTES: usize = 4 << 20;
 /// Bytes of blocks that wait for their segment: room for each partition that is being copied, and a segment.
+/// Beyond them, the copy waits.
 const WAITING_BYTES_MAX: usize = 8 * ALONE_BYTES + SEGMENT_BYTES;
-/// Maximum number of backups whose segments form one chain. A restore reads all of them at one time.
+/// Maximum number of backups whose segments form one chain. A restore reads all of them at one time. The next
+/// backup begins a new chain.
 const RUNS_MAX: u32 = 32;
-/// Dead bytes that a chain may have beyond as many as it has live ones.
+/// Dead bytes that a chain may have beyond as many as it has live ones. Beyond them, a new chain begins.
 const DEAD_BYTES_MAX: u64 = 1 << 20;
 /// Progress is saved when one in this many segments is new: a note names all of them.
 const SAVE_SHARE: usize = 64;

@@ -13,6 +13,7 @@ use super::{BATCH_BYTES, INNER_PAGE_BYTES, Load, Loaded, PageReader, Walk};
 use crate::client::ClientError;
 
 /// Maximum number of requests for one patch. Each descends a level, unless another client writes the key.
+/// Then the collection is staged.
 const REQUESTS_MAX: u32 = 64;
 
 impl Load<'_> {

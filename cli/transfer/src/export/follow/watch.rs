@@ -25,6 +25,8 @@ const OF_DATABASES: [&str; 5] = ["swapdb", "flushdb", "flushall", "replicaof", "
 const OF_GROUPS: [&str; 9] =
     ["xack", "xackdel", "xautoclaim", "xclaim", "xdelex", "xgroup", "xnack", "xreadgroup", "xsetid"];
 /// Bytes of memory for the names that no check has taken yet.
+// docs/limits.md#following-and-standby: Push to Redis: memory for the names of the keys that other clients
+// change there in one round | all keys are compared
 const REPORTED_BYTES_MAX: usize = 64 << 20;
 /// Bytes that a name takes besides its own.
 const NAME_OVERHEAD_BYTES: usize = 80;

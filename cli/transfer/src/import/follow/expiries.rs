@@ -17,8 +17,12 @@ use crate::import::replay::number;
 use crate::import::stage::Stage;
 
 /// Milliseconds by which an expiry that is not in doubt may be late.
+// docs/limits.md#following-and-standby: Followed Redis 6.2: time by which a key may expire late | the source
+// is asked for the key's PTTL
 const LATE_MS_MAX: u64 = 1000;
 /// Maximum number of expiries of one shard that are in doubt.
+// docs/limits.md#following-and-standby: Followed Redis 6.2: keys of one shard whose PTTL must be asked for |
+// following ends
 const DOUBTS_MAX: usize = 10_000_000;
 /// Keys that are asked for together.
 const ASKED: usize = 10_000;

@@ -32,8 +32,10 @@ const ACK_EVERY: Duration = Duration::from_millis(250);
 /// Time between two questions to the sentinels for the primary.
 const SENTINELS_EVERY: Duration = Duration::from_secs(1);
 /// Bytes of one shard's commands that may wait.
+// docs/limits.md#following-and-standby: Followed shard: commands that are not applied yet | following ends
 const SPOOL_BYTES_MAX: u64 = 4 << 30;
 /// Maximum number of dumps of one shard within [`DUMPS_WINDOW`]: each forks the source.
+// docs/limits.md#following-and-standby: Followed shard: dumps within an hour | following ends
 const DUMPS_MAX: usize = 5;
 const DUMPS_WINDOW: Duration = Duration::from_secs(3600);
 /// Maximum number of connections that a server may close at PSYNC before it has accepted one.

@@ -25,6 +25,8 @@ const READ_EVERY: Duration = Duration::from_millis(100);
 /// Pause after a failed connection to the primary.
 const CONNECT_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of marks of one shard: more than a day of commands that are not applied.
+// docs/limits.md#following-and-standby: Followed Redis 6.2: clock readings whose commands are not applied yet
+// | the source is asked for the PTTL of later keys
 const MARKS_MAX: usize = 1_000_000;
 
 /// The answers of a primary, with the times and the offset that enclose them.

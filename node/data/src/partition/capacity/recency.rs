@@ -25,7 +25,7 @@ const SALT_SHIFT: u64 = 4 * CELLS;
 const KEYS_PER_WORD: u64 = 8;
 /// Fewest words. A small cache then has almost no shared cell.
 const WORDS_MIN: usize = 8;
-/// Upper bound of the words of one database in one partition.
+/// Upper bound of the words of one database in one partition. Beyond it, more keys share a rank.
 const RANK_WORDS_MAX: u64 = 1 << 22;
 
 /// Returns a rank after a shift that has united `kept` with the rank above it.

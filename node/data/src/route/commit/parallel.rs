@@ -23,7 +23,8 @@ use super::rounds::{WAVE_KEYS, answers, is_settled, settle, settle_all};
 use super::two_phase::{DecisionQuestion, Firsts, Shares, Terms, in_doubt};
 use crate::partition::{Awaits, DataBug, UNFINISHED_MS};
 
-/// Upper bound of the bytes of a share that votes. A larger one is not worth writing twice.
+/// Upper bound of the bytes of a share that votes. A larger one is not worth writing twice. It takes the
+/// serial commit.
 const VOTE_BYTES_MAX: u64 = 1 << 20;
 /// The same bound in a transaction with messages: only a vote keeps all keys locked until these are sent.
 const PUBLISHING_VOTE_BYTES_MAX: u64 = 8 << 20;

@@ -20,7 +20,7 @@ use super::committer::Committer;
 use crate::route::forward::forwards::unanswered;
 use crate::route::way::stops_pipeline;
 
-/// Upper bound of the keys that the operations of one queue have in flight.
+/// Upper bound of the keys that the operations of one queue have in flight. Further operations wait.
 const PERMITS_MAX: u64 = 4096;
 /// Upper bound of the keys of a short operation.
 const SHORT_MAX: u64 = 32;

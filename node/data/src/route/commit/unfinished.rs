@@ -22,7 +22,7 @@ use crate::heal::names::shown;
 use crate::partition::{Certainty, Doubt, Unfinished};
 use crate::shared::name_of_key;
 
-/// Upper bound of the keys of one share that the log names.
+/// Upper bound of the keys of one share that the log names. Further ones are only counted.
 const LOGGED_MAX: usize = 1000;
 /// Time within which this node learns of a loss that the denying node has had.
 const LOSS_PAUSE: Duration = Duration::from_secs(2);

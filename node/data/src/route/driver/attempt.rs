@@ -38,6 +38,7 @@ const PLAIN_STALLS: u32 = 2;
 /// Upper bound of the doublings of the patience. They let a transaction end on a cluster that is just slow.
 const DOUBLINGS_MAX: u32 = 8;
 /// Upper bound of the rounds of one attempt.
+// docs/limits.md#lua: Reruns of a script that keeps using more undeclared keys | error; nothing is changed
 pub(super) const ROUNDS_MAX: usize = 1024;
 /// Rounds whose guesses cost no round trip. A script that fails on a wrong guess finds one key in each.
 const BLIND_ROUNDS: usize = 4;
@@ -45,7 +46,7 @@ const BLIND_ROUNDS: usize = 4;
 const TASK_RUNS: usize = 3;
 /// Time of a round after which the further members of a group are left to the next group.
 const GROUP_TIME_MAX: Duration = Duration::from_millis(200);
-/// Upper bound of the stamps of absent watched keys that one transaction has in flight.
+/// Upper bound of the stamps of absent watched keys that one transaction has in flight. Further ones wait.
 const STAMPS_MAX: usize = 8192;
 
 /// The results of the first members of a group; `None`: a watched key has changed.

@@ -37,12 +37,14 @@ use crate::route::commit::ordered::Ordered;
 use crate::route::presence::Presence;
 use crate::route::way::Placement as _;
 
-/// Upper bounds of the parts, and of the bytes of the steps, up to which a group takes further members.
+/// Upper bound of the parts up to which a group takes further members.
 const GROUP_PARTS_MAX: usize = 2048;
+/// The same bound for the bytes of its steps.
 const GROUP_BYTES_MAX: u64 = 512 << 10;
 /// Upper bound of the unpublished commits of one queue. With more, its groups would only get smaller.
 const ORDERED_MAX: usize = 3;
 /// Longest wait in a queue after which the work of a client that has closed its connection still begins.
+/// Later it fails with `TRYAGAIN`.
 const DESERTED_WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) const DESERTED: &str = "this client has closed its connection while the node was overloaded; \
     nothing was done; keep the connection open until the replies arrive";

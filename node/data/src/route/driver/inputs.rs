@@ -35,8 +35,12 @@ pub(super) const KEY_BYTES: u64 = 512;
 /// Part of the pool that the fetched pages of one attempt may fill.
 const CACHED_PARTS: u64 = 16;
 /// Upper bound of the time for which one attempt fetches inputs, and so keeps writers waiting.
+// docs/limits.md#transactions: Time in which a transaction reads from other nodes and disks | error; nothing
+// is changed
 const FETCHING_MAX: Duration = Duration::from_secs(30);
 /// The same for an attempt with many pages or keys.
+// docs/limits.md#transactions: Time in which a transaction with many keys or large collections reads | error;
+// nothing is changed
 const HEAVY_FETCHING_MAX: Duration = Duration::from_secs(600);
 /// Bytes of fetched pages from which on an attempt has many.
 const HEAVY_BYTES: u64 = 1 << 20;

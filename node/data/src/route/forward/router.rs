@@ -39,7 +39,8 @@ use crate::route::shape::{as_command, as_transaction};
 use crate::route::way::{Command, Primaries, Way, way_of};
 use crate::shared::{Shared, Waiting, full};
 
-/// Upper bound of the attempts of a request whose record cannot be restored at present.
+/// Upper bound of the attempts of a request whose record cannot be restored at present. Then it fails with
+/// `DAMAGED`.
 const TRIES_MAX: u32 = 5;
 /// Pause between two attempts; a pending write that replaces the record is published meanwhile.
 const TRY_PAUSE: Duration = Duration::from_millis(20);

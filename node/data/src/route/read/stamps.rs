@@ -22,7 +22,7 @@ use crate::route::forward::outbox::CALL_KEYS_MAX;
 use crate::route::forward::reads::VALUE_BYTES_MAX;
 use crate::route::way::Primaries as _;
 
-/// Upper bound of the rounds that look for changes.
+/// Upper bound of the rounds that look for changes. Then the read locks its keys.
 const READ_ROUNDS_MAX: usize = 3;
 
 /// The way in which keys are read together.

@@ -24,6 +24,7 @@ use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 
 /// Maximum keys that one SCAN examines, to bound its memory and time.
+// docs/limits.md#keys-and-values: Keys of one SCAN call | the next call continues
 const SCAN_COUNT_MAX: usize = 10_000;
 /// Keys that one SCAN examines without COUNT.
 const SCAN_COUNT: usize = 10;

@@ -16,7 +16,7 @@ use crate::resp::parser::{Args, OwnedArgs};
 
 /// Arguments of an administrator's command that its event shows.
 const ARGS_SHOWN_MAX: usize = 12;
-/// Longest argument that an event shows.
+/// Longest argument that an event shows. Of a longer one it shows the length.
 const ARG_BYTES_SHOWN_MAX: usize = 64;
 /// Stands for an argument that may be a secret.
 const HIDDEN: &str = "***";

@@ -36,6 +36,7 @@ use crate::script::{Argument, Commands, Reply};
 use crate::stats::Tally;
 
 /// Upper bound of the writes and messages of one script.
+// docs/limits.md#transactions: Writes and messages of one script | error; nothing is changed
 const WRITES_MAX: usize = 2 << 20;
 /// Part of the pool by which an interpreter may grow without a grant, and its lower bound. Few run at a time.
 const UNRESERVED_PARTS: u64 = 256;

@@ -43,7 +43,7 @@ use crate::resp::encoder::Encoder;
 use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 
-/// Longest wait for a change, in milliseconds. BLOCK 0 waits this long, too.
+/// Longest wait for a change, in milliseconds. BLOCK 0 waits this long, too. The reply then has no records.
 const BLOCK_MS_MAX: u64 = 60_000;
 
 /// The reply to a reader that would misread a record, or leave it out.

@@ -18,6 +18,7 @@ use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 
 /// Length of a client's name, and of the name and the version of its library.
+// docs/limits.md#connections: Length of a client's name, and of its library's name and version | error
 const NAME_BYTES_MAX: usize = 1024;
 
 /// The libraries whose CLIENT LIST shows only the node that they ask, because they ask each node.

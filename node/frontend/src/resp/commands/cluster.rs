@@ -25,6 +25,7 @@ use crate::resp::parser::Args;
 use crate::resp::reply::Refusal;
 
 /// Maximum keys in a reply of GETKEYSINSLOT, to bound its memory.
+// docs/limits.md#keys-and-values: Keys of one CLUSTER GETKEYSINSLOT | truncated
 const KEYS_MAX: usize = 100_000;
 /// Keys of one page of a walk.
 const WALK_STEP: usize = 1000;

@@ -22,6 +22,7 @@ use crate::resp::state::ServerState;
 use crate::resp::watched::Watches;
 
 /// Upper bound of the parts before each command on all keys, summed over these commands.
+// docs/limits.md#transactions: Commands that one MULTI looks back at, in total | error; nothing is changed
 const REVIEWED_MAX: usize = 1 << 22;
 
 /// The commands that the last run of a body has called, for monitors.

@@ -20,7 +20,8 @@ use crate::resp::parser::Args;
 use crate::resp::written::Written;
 use crate::stats::Tally;
 
-/// Maximum in-flight operations of one command. A command with more keys runs in steps.
+/// Maximum in-flight operations of one command. A command with more keys runs in steps. It is then alone on
+/// its connection.
 pub(super) const IN_FLIGHT_MAX: usize = 512;
 
 /// Function that runs a command.

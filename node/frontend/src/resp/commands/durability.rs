@@ -22,6 +22,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// would deny writes that are synced already.
 const FIRST_ROUND: Duration = Duration::from_secs(1);
 /// Longest time of SAVE and BGSAVE, and of WAITAOF within a transaction. It outlasts a failover.
+// docs/limits.md#connections: Time for which SAVE or BGSAVE waits for all copies to sync | error
 const SAVE_TIME_MAX: Duration = Duration::from_secs(10);
 const NOT_SAVED: &str = "ERR a partition has no primary, or a node has not confirmed its sync; with sync = \
                          interval or never, a power failure may lose acknowledged writes; run `caskctl \

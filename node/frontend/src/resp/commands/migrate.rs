@@ -26,6 +26,7 @@ use crate::resp::reply::Refusal;
 /// Time limit of each exchange with the target if the client names none, as in Redis.
 const TIMEOUT_MS: u64 = 1_000;
 /// Upper bound of that time limit.
+// docs/limits.md#keys-and-values: Time of one exchange between MIGRATE and its target | error; the key stays
 const TIMEOUT_MS_MAX: u64 = 600_000;
 const NO_DUMP: &str = "ERR internal error: the primary has returned no dump; the key stays here";
 

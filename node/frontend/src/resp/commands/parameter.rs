@@ -14,6 +14,7 @@ use crate::resp::thresholds::{Threshold, Thresholds};
 use crate::stats::slowlog::{ENTRIES_MAX, SlowLog};
 
 /// Longest value of a parameter, in bytes.
+// docs/limits.md#administration-and-monitoring: Value of CONFIG SET | error
 const PARAMETER_BYTES_MAX: usize = 1024;
 /// The value of a number that the cluster chooses.
 pub(super) const AUTO: &str = "auto";

@@ -16,7 +16,7 @@ use crate::node::masters::Roster;
 const SENTINEL_HOSTS_MAX: usize = 10_000;
 /// Names of the master that a node remembers; it forgets the least recently used one.
 const MASTER_NAMES_MAX: usize = 64;
-/// Length of a name that a node remembers.
+/// Length of a name that a node remembers. No failover is published for a longer one.
 const MASTER_NAME_BYTES_MAX: usize = 256;
 /// Time without a lease after which a node counts as cut off. An election takes less time.
 pub(super) const CUT_OFF_AFTER: Duration = Duration::from_secs(3);

@@ -17,6 +17,7 @@ use crate::resp::reply::Refusal;
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// Longest time of one WAIT, because a client's timeout of 0 ("for ever") must not hold its connection that
 /// long.
+// docs/limits.md#connections: Time for which WAIT or WAITAOF blocks | the command replies
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// Returns the smallest number of further copies among the partitions.

@@ -20,6 +20,7 @@ use super::bodies::abort;
 use crate::resp::reply::{Refusal, Room};
 
 /// Maximum keys in a reply of KEYS.
+// docs/limits.md#keys-and-values: Keys that KEYS returns | error; use SCAN
 const KEYS_MAX: usize = 1_000_000;
 /// Keys of one page of a walk.
 const WALK_STEP: usize = 1000;

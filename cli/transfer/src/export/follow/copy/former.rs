@@ -14,8 +14,12 @@ use caskade_kv::paged::is_paged;
 use crate::collections::tree_id;
 
 /// Bytes of memory for the former heads.
+// docs/limits.md#following-and-standby: Push to Redis: memory for the large keys that changed since the last
+// push | further keys are written whole
 const FORMER_HEADS_BYTES_MAX: usize = 64 << 20;
 /// Bytes of memory for the former pages.
+// docs/limits.md#following-and-standby: Push to Redis: memory for the pages that were overwritten since the
+// last push | their key is written whole
 const FORMER_PAGES_BYTES_MAX: usize = 128 << 20;
 /// Bytes that a kept record takes besides its key and its value.
 const OVERHEAD_BYTES: usize = 200;

@@ -8,6 +8,8 @@ use redis::Cmd;
 use crate::export::encoder::PART_BYTES;
 
 /// Bytes of memory for the commands of a patch, and for the compared elements of each of its two values.
+// docs/limits.md#following-and-standby: Push to Redis: memory for the changed elements of one key | the key
+// is written whole
 pub(super) const PATCH_BYTES_MAX: u64 = 128 << 20;
 /// Bytes that a command or an element takes in memory besides its texts.
 pub(super) const OVERHEAD_BYTES: u64 = 100;

@@ -18,6 +18,8 @@ use crate::export::commands::on;
 const LEFT: usize = 0;
 const BODY: usize = 1;
 /// Work of the server for the edits within a list, in LSETs. Beyond it, pushing the elements is faster.
+// docs/limits.md#following-and-standby: Push to Redis: edits within one list, of which an insertion counts 66
+// | the list is rewritten, except its longest unchanged part
 const LIST_EDITS_MAX: u64 = 16_384;
 /// Work of a LINSERT, which compares each element on its way, in LSETs.
 const INSERT_COST: u64 = 64;

@@ -10,7 +10,8 @@ use super::pipeline::{Calls, count};
 use crate::client::ClientError;
 use crate::client::wire::Wire;
 
-/// Maximum number of attempts of a transaction. The expiry of a field in the server aborts one.
+/// Maximum number of attempts of a transaction. The expiry of a field in the server aborts one. After the
+/// last, the keys are written whole.
 const TRANSACTIONS_MAX: u32 = 3;
 
 pub(super) struct Conditional<'k> {
