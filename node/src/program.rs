@@ -3,11 +3,10 @@
 //! In the library and not in `main.rs`: the futures of the whole node are compiled in the crate that first
 //! polls them, and would be compiled in each program that does.
 
+mod ports;
+
 use std::io::{ErrorKind, Write as _};
-use std::net::SocketAddr;
-use std::num::NonZero;
 use std::ops::ControlFlow;
-use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,32 +19,31 @@ use anyhow::Context as _;
 use caskade_api::doctor::Severity;
 use caskade_api::manual::{self, Shell};
 use caskade_api::{EXIT_NO_MEMBER, arguments};
+use caskade_base::identity::ClusterSecret;
 use caskade_base::machine;
 use caskade_base::platform::own_program;
-use caskade_base::supervise::{EXIT_PART_ENDED, Part, PartEnded, Supervisor, contained};
+use caskade_base::supervise::{EXIT_PART_ENDED, Part, PartEnded, Supervisor};
 use caskade_config::logging::{self, Level, Log};
 use caskade_config::{CommandLine, Loaded, LogFormat, Problem, ServerArgs, Settings};
 use caskade_frontend::connection::port::Port;
-use caskade_frontend::connection::threads::ClientThreads;
-use caskade_frontend::http;
 use caskade_frontend::security::Security;
-use caskade_frontend::starting::{Protocol, Start, WaitingRoom};
+use caskade_frontend::starting::{Start, WaitingRoom};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::FutureExt as _;
-use futures::future::{OptionFuture, join};
+use futures::future::{LocalBoxFuture, ok};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
+use self::ports::{Ports, listen_if_set};
 use crate::lifecycle::Refusal;
 use crate::redis_flags::with_counterpart;
 use crate::runtime::check::examine;
-use crate::runtime::listener::{further_ports, listen};
+use crate::runtime::listener::further_ports;
 use crate::runtime::memory::{fit_allocator, within_memory};
 use crate::runtime::preflight::{self, NotStarted, Preflight};
 use crate::runtime::reload::Reload;
-use crate::runtime::{Node, founded, known_users, note_last_words, service_manager};
+use crate::runtime::{Node, chosen_ports, founded, known_users, note_last_words, service_manager};
 
 /// Time limit for the process to stop after a part of the node has ended.
 const FORCED_END: Duration = Duration::from_secs(5);
@@ -56,9 +54,9 @@ const LOG: &str = "caskd";
 
 const EXAMPLES: &str = "\
 Examples (--help lists all settings):
-  caskd --data-dir n1
-  caskd --data-dir n2 --bootstrap 7901 \\
-        --listen 7910 --peer-listen 7911 --http-listen 7918";
+  caskd
+  caskd --data-dir n2 --bootstrap 7901
+  caskd --data-dir n3 --bootstrap 7901";
 
 const AFTER_HELP: &str = "\
 Signals:
@@ -200,6 +198,7 @@ pub fn main_with_version(version: &'static str) -> ExitCode {
 /// Returns the report of a start whose settings conflict, with the other obstacles that it would meet.
 fn with_obstacles(settings: &Settings, conflicts: Vec<Problem>, command_line: CommandLine) -> NotStarted {
     let Ok(runtime) = tokio::runtime::Runtime::new() else { return conflicts.into() };
+    let settings: &Settings = &preflight::settings_to_check(settings);
     runtime.block_on(preflight::reject(Preflight::begin(settings), settings, &conflicts, command_line))
 }
 
@@ -404,6 +403,35 @@ impl StopSignals {
     }
 }
 
+/// A start that can open its ports.
+struct Prepared {
+    settings: Settings,
+    security: Security,
+    /// The remaining checks, which return the cluster secret. They read the disk, which may be slow, so the
+    /// node answers health checks meanwhile.
+    secret: LocalBoxFuture<'static, Result<Option<ClusterSecret>, NotStarted>>,
+    /// The open port for clients, if the node has chosen it at this start.
+    chosen: Option<TcpListener>,
+}
+
+/// Makes the first checks. A node that chooses its ports makes all checks, and waits for its cluster.
+async fn prepare(settings: Settings, command_line: CommandLine, reload: &Reload) -> anyhow::Result<Prepared> {
+    let checked: Settings = preflight::settings_to_check(&settings);
+    let checks: Preflight = Preflight::begin(&checked);
+    let Some(security) = checks.security() else {
+        return Err(preflight::reject(checks, &checked, &[], command_line).await.into());
+    };
+    reload.set_security(security.clone());
+    let remaining = async move { preflight::finish(checks, &checked, command_line).await };
+    if !chosen_ports::are_to_choose(&settings) {
+        return Ok(Prepared { settings, security, secret: remaining.boxed_local(), chosen: None });
+    }
+    let secret: Option<ClusterSecret> = remaining.await?;
+    let (settings, clients): (Settings, TcpListener) =
+        chosen_ports::choose(&settings, secret.clone()).await?;
+    Ok(Prepared { settings, security, secret: ok(secret).boxed_local(), chosen: Some(clients) })
+}
+
 async fn serve(
     settings: Settings,
     command_line: CommandLine,
@@ -413,19 +441,18 @@ async fn serve(
     let mut stop_signals = StopSignals::new()?;
     let hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
     tokio::spawn(supervisor.essential(Part::Reload, reload_at(hangup, Arc::clone(&reload))));
-    let checks = Preflight::begin(&settings);
-    let Some(security) = checks.security() else {
-        return Err(preflight::reject(checks, &settings, &[], command_line).await.into());
-    };
-    reload.set_security(security.clone());
-    let (mut ports, given) = (Ports::open(&settings, supervisor)?, settings.clone());
+    let Prepared { settings, security, secret, chosen } =
+        match stop_signals.unless_ended(prepare(settings, command_line, &reload)).await? {
+            ControlFlow::Continue(prepared) => prepared,
+            ControlFlow::Break(end) => return Ok(end),
+        };
+    let (mut ports, given) = (Ports::open(&settings, chosen, supervisor)?, settings.clone());
     let start = Start::begin();
     let room = WaitingRoom::new(start.clone(), security.clone(), settings.max_clients as usize)
         .knowing(&known_users::read(&settings.data_dir), settings.databases);
     let waiting_rooms = ports.answer_while_starting(&start, &security, room.clone())?;
     let starting = async {
-        let secret = preflight::finish(checks, &settings, command_line).await?;
-        let node = Node::start_with_secret(settings, secret, &ports.redis, supervisor, &start).await?;
+        let node = Node::start_with_secret(settings, secret.await?, &ports.redis, supervisor, &start).await?;
         node.confirm_requirepass(&security.access).await
     };
     let node = match stop_signals.unless_ended(starting).await? {
@@ -492,146 +519,6 @@ async fn reload_at(mut hangup: Signal, reload: Arc<Reload>) {
                 "SIGHUP: the reload stopped before its end; send SIGHUP again"
             );
         }
-    }
-}
-
-/// The ports for clients of every protocol, and the threads that serve their connections.
-struct Ports {
-    redis: TcpListener,
-    memcached: Option<TcpListener>,
-    /// The ports for Redis clients that open when the node is ready.
-    further: Vec<Port>,
-    http: Option<TcpListener>,
-    threads: ClientThreads,
-}
-
-impl Ports {
-    fn open(settings: &Settings, supervisor: &Supervisor) -> anyhow::Result<Self> {
-        let redis = listen(settings.listen, settings).with_context(|| {
-            format!(
-                "cannot listen for clients on {}: if another node uses this address, stop it, or choose \
-                 another --listen",
-                settings.listen
-            )
-        })?;
-        let memcached = listen_if_set("memcached", settings.memcached_listen, settings)?;
-        let http = listen_for_http(settings)?;
-        let threads = match settings.worker_threads as usize {
-            // The log and the peers need the other half.
-            0 => thread::available_parallelism().map_or(1, NonZero::get).div_ceil(2),
-            set => set,
-        };
-        let threads = ClientThreads::start(threads, supervisor);
-        let threads = threads.context("cannot start the threads that serve clients")?;
-        Ok(Self { redis, memcached, further: Vec::new(), http, threads })
-    }
-
-    /// Gives the reason of the wait to clients, health checks and the service manager, until the start ends.
-    /// Tasks of their own do that, because the start blocks its thread while it reads the store. Returns
-    /// those that accept Redis and memcached clients.
-    fn answer_while_starting(
-        &self,
-        start: &Start,
-        security: &Security,
-        room: WaitingRoom,
-    ) -> anyhow::Result<JoinSet<()>> {
-        // A second handle of the same socket, so that no connection is refused when the node takes over.
-        let share = |port: &TcpListener| {
-            let second = port.as_fd().try_clone_to_owned().and_then(|fd| TcpListener::from_std(fd.into()));
-            second.context("cannot answer clients during the start")
-        };
-        let http = self.http.as_ref().map(share).transpose()?;
-        let checks = http.map(|port| http::serve_while_starting(security.clone(), port, start.clone()));
-        let signs = join(OptionFuture::from(checks), service_manager::report_start(start.clone()));
-        tokio::spawn(contained(signs.map(drop)));
-
-        let mut rooms = JoinSet::new();
-        if let Some(port) = &self.memcached {
-            rooms.spawn(contained(room.clone().serve(Protocol::Memcached, share(port)?)));
-        }
-        rooms.spawn(contained(room.serve(Protocol::Redis, share(&self.redis)?)));
-        Ok(rooms)
-    }
-
-    /// Starts to serve all ports, until `stopping` is true. Each task ends when its clients have their
-    /// replies.
-    fn serve(
-        self,
-        node: &Arc<Node>,
-        room: &WaitingRoom,
-        security: &Security,
-        supervisor: &Supervisor,
-        stopping: &watch::Receiver<bool>,
-    ) -> JoinSet<()> {
-        let mut front_ends = JoinSet::new();
-        let context = (security.clone(), Arc::new(self.threads));
-        if let Some(tls) = &security.tls {
-            let fresh = tls.clone().keep_fresh(stopping.clone());
-            front_ends.spawn(supervisor.essential_until(Part::Certificates, fresh));
-        }
-        if let Some(memcached) = self.memcached {
-            let serve = node.clone().serve_memcached(memcached, context.clone(), stopping.clone());
-            front_ends.spawn(supervisor.essential_until(Part::MemcachedClients, serve));
-        }
-        if let Some(http) = self.http {
-            let serve = node.clone().serve_http(http, context.clone(), stopping.clone());
-            front_ends.spawn(supervisor.essential_until(Part::HttpClients, serve));
-        }
-        let serve = node.clone().serve_after_start(
-            (self.redis, self.further),
-            room.take_held(),
-            context,
-            stopping.clone(),
-        );
-        front_ends.spawn(supervisor.essential_until(Part::RedisClients, serve));
-        front_ends
-    }
-}
-
-/// Opens the port for a kind of clients, if the settings name one.
-fn listen_if_set(
-    kind: &str,
-    address: Option<SocketAddr>,
-    settings: &Settings,
-) -> anyhow::Result<Option<TcpListener>> {
-    let Some(address) = address else { return Ok(None) };
-    let listener = listen(address, settings).with_context(|| {
-        format!(
-            "cannot listen for {kind} clients on {address}: if {kind} or another node uses this address, \
-             stop it, or choose another --{}-listen",
-            kind.to_lowercase()
-        )
-    })?;
-    let bound = listener.local_addr().unwrap_or(address);
-    tracing::info!(target: LOG, address = %bound, "listening for {kind} clients");
-    Ok(Some(listener))
-}
-
-/// Opens the HTTP port. Returns `None` if the default address is taken: several nodes of one machine must
-/// start without further settings.
-fn listen_for_http(settings: &Settings) -> anyhow::Result<Option<TcpListener>> {
-    let address = settings.http_listen;
-    match listen(address, settings) {
-        Ok(listener) => {
-            let bound = listener.local_addr().unwrap_or(address);
-            tracing::info!(target: LOG, address = %bound, "listening for HTTP clients");
-            Ok(Some(listener))
-        }
-        Err(error) if error.kind() == ErrorKind::AddrInUse && !settings.is_explicit("http_listen") => {
-            tracing::warn!(
-                target: LOG,
-                %address,
-                "another program uses the default address for HTTP: this node has no health checks and no \
-                 metrics; set http_listen to another address"
-            );
-            Ok(None)
-        }
-        Err(error) => Err(error).with_context(|| {
-            format!(
-                "cannot listen for HTTP clients on {address}: if another node uses this address, stop it, or \
-                 choose another --http-listen"
-            )
-        }),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use clap::error::{ContextKind, ContextValue};
 
-/// Flags of Redis, and their counterparts.
+/// Flags of Redis and of other clustered servers, and their counterparts.
 const COUNTERPARTS: [(&str, &str); 8] = [
     ("--port --bind -p", "use --listen, with a port or with IP:PORT"),
     ("--dir", "use --data-dir"),
@@ -11,7 +11,7 @@ const COUNTERPARTS: [(&str, &str); 8] = [
         "values are on disk: --memory-limit bounds the process, and `caskctl database limit` a database",
     ),
     ("--appendonly --appendfsync --save", "every write is stored on disk; --sync sets when it is synced"),
-    ("--replicaof --slaveof", "use --bootstrap, with the peer address of a member"),
+    ("--replicaof --slaveof --join", "use --bootstrap, with the peer address of a member"),
     ("--maxclients", "use --max-clients"),
     ("--logfile --loglevel", "use --log-file and --log-level"),
     ("--cluster-enabled", "use --redirect cluster; without it, clients see a single server"),

@@ -48,9 +48,8 @@ pub const SHARED_SETTINGS: [&str; 7] = [
 /// Further settings that all nodes should share. Each has a check of its own.
 pub const CHECKED_SETTINGS: [&str; 4] = ["sync", "index", "max_value_bytes", "request_timeout_ms"];
 
-/// Distance between the ports of nodes that share a machine, as in the README and the playground.
-const PORT_STEP: u16 = 10;
-/// Distance from the port for clients to the port for HTTP, likewise. Nodes do not announce the latter.
+/// Distance from the port for clients to the port for HTTP, as in the defaults. Nodes do not announce the
+/// latter.
 const HTTP_PORT_OFFSET: u16 = 8;
 
 /// Returns a word that a shell passes on unchanged.
@@ -93,10 +92,13 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
     let start = start_in_place_of(lost, 0, status);
     let command = replace(&quoted(given_name(lost).unwrap_or(&lost.client_addr)));
     // Its former settings may name no peer, as those of a founder do. It would then not start.
+    // A node that chooses its ports leaves those of every member, so it must name them.
+    let ports: String = port_flags(lost)
+        .map_or_else(String::new, |flags| format!("; if its settings name no ports, add{flags}"));
     let in_place = live_peer(status).map_or_else(String::new, |peer| {
         format!(
             "\nif only its disk is lost, start it with its settings, an empty data directory and --bootstrap \
-             {}: it then takes its place without a command",
+             {}: it then takes its place without a command{ports}",
             quoted(&peer)
         )
     });
@@ -133,11 +135,10 @@ pub fn for_too_few_nodes(status: &Status) -> Option<String> {
 
 /// Returns the step that adds a node with these flags, each after a blank.
 pub(crate) fn start_further_node(flags: &str, status: &Status) -> String {
-    let places: Vec<Ports> = status.members.iter().filter_map(Ports::on_loopback).collect();
-    let ports = places.iter().max_by_key(|ports| ports.clients.port()).and_then(Ports::next);
-    let folder =
-        ports.map_or_else(|| (status.members.len() + 1).to_string(), |it| it.clients.port().to_string());
-    start(&format!("{flags} --data-dir caskade-data-{folder}"), ports, status)
+    // On loopback it chooses its ports.
+    let shares_machine: bool = status.members.iter().any(|member| port_flags(member).is_some());
+    let flags: String = format!("{flags} --data-dir caskade-data-{}", status.members.len() + 1);
+    start(&flags, shares_machine.then_some(""), status)
 }
 
 /// Returns the step that starts an empty node with the name and zone of a lost one.
@@ -151,7 +152,7 @@ fn start_in_place_of(lost: &MemberStatus, weight: u32, status: &Status) -> Strin
     }
     flags.push_str(&format!(" --data-dir caskade-data-after-{}", short(&lost.id)));
     // With the addresses of the lost node, clients and the settings of other nodes stay valid.
-    start(&flags, Ports::on_loopback(lost), status)
+    start(&flags, port_flags(lost).as_deref(), status)
 }
 
 /// Returns the peer address of a member that is up.
@@ -162,18 +163,15 @@ fn live_peer(status: &Status) -> Option<String> {
     live.into_iter().find_map(peer_address)
 }
 
-fn start(flags: &str, ports: Option<Ports>, status: &Status) -> String {
+/// Returns the step that starts a node. `ports` has the flags for its ports; `None`: only the operator knows
+/// its addresses.
+fn start(flags: &str, ports: Option<&str>, status: &Status) -> String {
     let word = |flag: &str| flag.splitn(2, '=').map(quoted).collect::<Vec<_>>().join("=");
     let flags = status.shared_flags.iter().fold(flags.to_owned(), |all, flag| all + " " + &word(flag));
     let Some(peer) = live_peer(status) else {
         return format!("start a new node with a peer address of this cluster as --bootstrap, and{flags}");
     };
-    let listen = ports.map_or_else(String::new, |Ports { clients, peers }| {
-        let http = SocketAddr::new(clients.ip(), clients.port().saturating_add(HTTP_PORT_OFFSET));
-        let [clients, peers, http] = [clients, peers, http].map(|address| quoted(&address.to_string()));
-        format!(" --listen {clients} --peer-listen {peers} --http-listen {http}")
-    });
-    let command = format!("`caskd --bootstrap {}{listen}{flags}`", quoted(&peer));
+    let command = format!("`caskd --bootstrap {}{}{flags}`", quoted(&peer), ports.unwrap_or_default());
     // The answers of a node do not contain its secret or its passwords.
     match (status.lacks_secret, ports) {
         (true, Some(_)) => format!("start a new node: {command}"),
@@ -231,22 +229,14 @@ fn loopback(address: &str) -> Option<SocketAddr> {
     address.parse().ok().filter(|address: &SocketAddr| address.ip().is_loopback())
 }
 
-/// The addresses of a node that shares its machine with the others, and so cannot use the default ones.
-#[derive(Clone, Copy)]
-struct Ports {
-    clients: SocketAddr,
-    peers: SocketAddr,
-}
-
-impl Ports {
-    fn on_loopback(member: &MemberStatus) -> Option<Self> {
-        Some(Self { clients: loopback(&member.client_addr)?, peers: loopback(&peer_address(member)?)? })
-    }
-
-    fn next(&self) -> Option<Self> {
-        let next = |of: SocketAddr| Some(SocketAddr::new(of.ip(), of.port().checked_add(PORT_STEP)?));
-        Some(Self { clients: next(self.clients)?, peers: next(self.peers)? })
-    }
+/// Returns the flags that give a node the ports of a member on loopback, each after a blank.
+fn port_flags(member: &MemberStatus) -> Option<String> {
+    let clients: SocketAddr = loopback(&member.client_addr)?;
+    let peers: SocketAddr = loopback(&peer_address(member)?)?;
+    let http: SocketAddr = SocketAddr::new(clients.ip(), clients.port().saturating_add(HTTP_PORT_OFFSET));
+    let [clients, peers, http]: [String; 3] =
+        [clients, peers, http].map(|address| quoted(&address.to_string()));
+    Some(format!(" --listen {clients} --peer-listen {peers} --http-listen {http}"))
 }
 
 #[cfg(test)]
@@ -348,10 +338,9 @@ mod tests {
     }
 
     #[test]
-    fn further_node_gets_the_next_ports() {
+    fn further_node_chooses_its_ports() {
         let steps = [
-            "caskd --bootstrap 127.0.0.1:7901 --listen 127.0.0.1:7910 --peer-listen 127.0.0.1:7911 \
-             --http-listen 127.0.0.1:7918 --data-dir caskade-data-7910",
+            "caskd --bootstrap 127.0.0.1:7901 --data-dir caskade-data-2",
             "caskctl plan replicas 1 --commit",
         ];
         assert_eq!(commands(&for_too_few_nodes(&on_one_machine(1)).unwrap()), steps);
@@ -364,5 +353,6 @@ mod tests {
         status.members[0].state = "down".into();
         let steps = for_down_node(&status.members[0], &status, &Nodes::default());
         assert!(steps.contains("an empty data directory and --bootstrap 127.0.0.1:7911:"), "{steps}");
+        assert!(steps.contains("add --listen 127.0.0.1:7900 --peer-listen 127.0.0.1:7901 "), "{steps}");
     }
 }

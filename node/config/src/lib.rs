@@ -8,6 +8,7 @@
 
 mod args;
 mod check;
+mod chosen;
 mod command_line;
 mod given;
 mod kind;
@@ -23,6 +24,7 @@ mod table;
 mod tests;
 
 pub use args::ServerArgs;
+pub use chosen::{CHOSEN_PORTS, PORTS_FILE};
 pub use command_line::CommandLine;
 pub use kind::{ClientCertificates, Hidden, LogFormat, PairTakeover, Redirect};
 pub use reached::{HostName, ReachedAt};
@@ -41,9 +43,9 @@ pub struct Loaded {
 }
 
 /// Merges defaults, the file named by `--config` or `CASKADE_CONFIG`, the variables in `env`, `args`, and
-/// the saved values of the data directory.
+/// the chosen ports and saved values of the data directory.
 ///
-/// Reads only these two files; the files that settings name stay unread.
+/// Reads only these three files; the files that settings name stay unread.
 ///
 /// # Errors
 /// Returns every problem, ordered by source and then as in the table. Nothing was started or written.
@@ -68,6 +70,7 @@ pub fn load_with_conflicts(
     }
     let mut problems = given.problems;
     let mut warnings = given.warnings;
+    chosen::load_beneath(&mut settings, &mut problems);
     let settings = saved::load_over(settings, &mut problems, &mut warnings);
     let has_all_values = problems.is_empty();
     check::relations(&settings, &mut problems, &mut warnings);

@@ -22,12 +22,14 @@ const HEAD: &str = "# Written by caskd. These values win over the settings file,
 # `caskctl config reset NAME --saved` removes one.
 ";
 
+/// Text of each value of a file and its line, by key.
+pub(super) type Values = BTreeMap<String, (String, usize)>;
+
 /// The saved values of one data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Saved {
     path: PathBuf,
-    /// Text of each value and its line, by key.
-    values: BTreeMap<String, (String, usize)>,
+    values: Values,
 }
 
 impl Saved {
@@ -107,7 +109,7 @@ impl Settings {
     }
 }
 
-fn parse(text: &str) -> io::Result<BTreeMap<String, (String, usize)>> {
+pub(super) fn parse(text: &str) -> io::Result<Values> {
     let invalid = |what: String| io::Error::new(ErrorKind::InvalidData, what);
     let table =
         DeTable::parse(text).map_err(|error| invalid(format!("not valid TOML: {}", error.message())))?;

@@ -24,6 +24,8 @@ pub enum Source {
     Flag(String),
     /// The cluster's value, which the node has adopted at its start.
     Cluster,
+    /// The choice of a node that has joined without naming its ports.
+    Chosen,
 }
 
 impl fmt::Display for Source {
@@ -34,6 +36,7 @@ impl fmt::Display for Source {
             Self::Variable(name) => f.write_str(name),
             Self::Flag(flag) => f.write_str(flag),
             Self::Cluster => f.write_str("state of the cluster"),
+            Self::Chosen => write!(f, "chosen by the node, kept in {}", super::PORTS_FILE),
         }
     }
 }

@@ -495,9 +495,13 @@ impl Settings {
     /// Those of [`Settings::set`].
     pub fn take_from_cluster(&mut self, setting: &Setting, text: &str) -> Result<(), String> {
         self.set(setting, text)?;
-        let sources = SETTINGS.iter().zip(&mut self.sources).filter(|(row, _)| row.key == setting.key);
-        sources.for_each(|(_, source)| *source = Source::Cluster);
+        self.set_source(setting.key, &Source::Cluster);
         Ok(())
+    }
+
+    pub(super) fn set_source(&mut self, key: &str, new: &Source) {
+        let sources = SETTINGS.iter().zip(&mut self.sources).filter(|(row, _)| row.key == key);
+        sources.for_each(|(_, source)| source.clone_from(new));
     }
 
     /// Returns the source of the value of `key`; `None` for a key that is not in the table.
@@ -522,6 +526,6 @@ impl Settings {
 
     /// Returns whether a file, variable or flag gave a value for `key`.
     pub fn is_explicit(&self, key: &str) -> bool {
-        self.source(key).is_some_and(|source| *source != Source::Default)
+        self.source(key).is_some_and(|source| !matches!(source, Source::Default | Source::Chosen))
     }
 }

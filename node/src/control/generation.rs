@@ -140,6 +140,7 @@ impl Control {
                 ControlRequest::Hello
                     | ControlRequest::Compare
                     | ControlRequest::Upgraded
+                    | ControlRequest::ClientAddresses
                     | ControlRequest::Moved(_)
             )
         {

@@ -96,6 +96,8 @@ pub(crate) enum ControlRequest {
     Apply { epoch: Epoch },
     /// Any answer shows that the receiver runs release 0.6.0 or a later one.
     Upgraded,
+    /// A new node that chooses its ports asks for the addresses at which the members serve clients.
+    ClientAddresses,
 }
 
 /// A start of a member at another address than the registered one.
@@ -112,7 +114,15 @@ pub(crate) struct Moved {
 impl ControlRequest {
     /// Returns whether a node without a committed state may send the request: it leads to such a state.
     pub(crate) fn leads_to_state(&self) -> bool {
-        matches!(self, Self::Hello | Self::Compare | Self::Upgraded | Self::Lease(..) | Self::Moved(_))
+        matches!(
+            self,
+            Self::Hello
+                | Self::Compare
+                | Self::Upgraded
+                | Self::ClientAddresses
+                | Self::Lease(..)
+                | Self::Moved(_)
+        )
     }
 }
 
@@ -166,6 +176,8 @@ pub(crate) enum ControlAnswer {
     GrantedAfter { length_ms: u64, time_us: u64, shared: Epoch },
     /// To `Apply`, with the epoch of the newest change of the shared state if the node is current.
     Applied { current: Option<Epoch> },
+    /// To `ClientAddresses`, also those of the members that are down.
+    ClientAddresses(Vec<String>),
 }
 
 /// A node's report about the topology log that it follows.

@@ -73,10 +73,15 @@ impl Claims {
         let Some((member, cluster)) = *self.last.borrow() else { return Ok(()) };
         let members = introduction_of(&network.peers(), member).await.map(|it| it.members);
         let addr = address_of(member, &members.unwrap_or_default());
+        let mut flags: String = format!("--bootstrap {addr}");
+        if !settings.is_explicit("peer_listen") {
+            // A node that chose its ports would leave the member's.
+            flags.push_str(&format!(" --peer-listen {}", settings.peer_listen));
+        }
         Err(Refusal::Final(format!(
             "this node has an empty data directory, and the address of a member of cluster {cluster}, which \
              runs. It founds no second cluster, and no data was changed. If the directory of that member \
-             exists, give it as --data-dir. If it is lost, start this node with `--bootstrap {addr}`: it \
+             exists, give it as --data-dir. If it is lost, start this node with `{flags}`: it \
              then takes the member's place. To found a separate cluster, choose another --peer-listen"
         )))
     }

@@ -2,11 +2,12 @@
 //! own.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use caskade_api::advice::peer_address_among;
 use caskade_base::id::{ClusterId, NodeId};
-use caskade_cluster::net::{DialError, Network, Peers};
+use caskade_cluster::net::{DialError, Network, Peers, socket_addrs};
 use caskade_cluster::state::ClusterState;
 use caskade_config::Settings;
 use caskade_frontend::starting::{Start, Wait};
@@ -123,6 +124,60 @@ pub(crate) async fn find_cluster(
             }
         }
         tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+/// Waits until a cluster answers, and returns the addresses that a new node must leave to others: those of
+/// the members, and the bootstrap addresses.
+///
+/// Nodes that create a cluster together wait for all nodes of their list. So the wait also ends if the list
+/// has the `usual` peer address, nothing runs there, and another listed node runs without a cluster. That
+/// address is then meant for this node.
+///
+/// # Errors
+/// A [`JoinError`], or all addresses are ports for clients.
+pub(crate) async fn addresses_in_use(
+    network: &Network,
+    bootstrap: &[String],
+    usual: SocketAddr,
+) -> anyhow::Result<Vec<String>> {
+    let mut rounds: u32 = 0;
+    loop {
+        let peers: Vec<Peer> = match ask_round(network, bootstrap).await? {
+            Round::Found(cluster, addr) => {
+                let for_peers = cluster.members.into_iter().flat_map(|(_, addrs)| addrs);
+                let for_clients: Vec<String> = client_addresses(network, &addr).await.unwrap_or_default();
+                return Ok(for_peers.chain(for_clients).chain(bootstrap.iter().cloned()).collect());
+            }
+            Round::Nobody(peers) => peers,
+        };
+        client_ports(bootstrap, &peers).await?;
+        if peers.iter().any(|peer| matches!(peer, Peer::Waits(_) | Peer::Claims(_))) {
+            for (own, _) in bootstrap.iter().zip(&peers).filter(|(_, peer)| **peer == Peer::Absent) {
+                if socket_addrs(own).await.contains(&usual) {
+                    return Ok(bootstrap.iter().filter(|addr| *addr != own).cloned().collect());
+                }
+            }
+        }
+        rounds += 1;
+        // Not for the first rounds: a node that starts at the same moment needs a second to create a cluster.
+        if rounds % 20 == 6 {
+            tracing::warn!(
+                ?bootstrap,
+                "no bootstrap peer has answered yet; this node retries, and then chooses its ports"
+            );
+        }
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+/// Asks the member at `addr` where the members serve clients; `None` if it does not answer that.
+async fn client_addresses(network: &Network, addr: &str) -> Option<Vec<String>> {
+    let peer: NodeId = network.dial(addr).await.ok()?;
+    let question: Envelope = Envelope::without_state(ControlRequest::ClientAddresses);
+    match ask(&network.peers(), peer, &question, HELLO_TIMEOUT).await.ok()? {
+        ControlAnswer::ClientAddresses(addrs) => Some(addrs),
+        _ => None,
     }
 }
 

@@ -53,6 +53,14 @@ impl Node {
         match envelope.question {
             ControlRequest::Compare | ControlRequest::Upgraded => self.takeovers.generation_report(),
             ControlRequest::Hello => self.addresses.introduce(),
+            ControlRequest::ClientAddresses => ControlAnswer::ClientAddresses(
+                self.topology
+                    .state()
+                    .members
+                    .values()
+                    .map(|it| it.announcement.client_addr.clone())
+                    .collect(),
+            ),
             ControlRequest::Raft(body) => {
                 let answer = self.topology.handle(body).await;
                 if let Some(leader) = self.topology.take_contradicting_leader() {

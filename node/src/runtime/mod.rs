@@ -4,6 +4,7 @@
 mod access_tests;
 mod agreed;
 pub(crate) mod check;
+pub(crate) mod chosen_ports;
 mod clients;
 pub(crate) mod founded;
 mod from_settings;

@@ -8,7 +8,7 @@
 use std::sync::{Arc, OnceLock};
 
 use caskade_config::logging::{Level, Log};
-use caskade_config::{Loaded, ServerArgs, Settings};
+use caskade_config::{CHOSEN_PORTS, Loaded, ServerArgs, Settings};
 use caskade_frontend::security::Security;
 use parking_lot::Mutex;
 
@@ -52,7 +52,9 @@ impl Reload {
 
     /// Makes later reloads change the settings of this node.
     pub fn set_node(&self, node: Arc<Node>) {
-        let present = self.settings.lock();
+        let mut present = self.settings.lock();
+        // The ports that the node has chosen since then are no change.
+        present.adopt(&node.settings, &CHOSEN_PORTS);
         if let Some(level) = &self.level {
             drop(node.live.level.set(Arc::clone(level)));
         }

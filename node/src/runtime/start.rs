@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 use super::from_settings::{engine_options, network_config, together_at_founding};
 use super::listener::backlog;
 use super::wiring::{Inbound, LogTransport, temporary_network};
-use super::{Node, Parts, passwords, private};
+use super::{Node, Parts, chosen_ports, passwords, private};
 use crate::control::{NoteSuperseded, Returning};
 use crate::first_release;
 use crate::lifecycle::Refusal;
@@ -339,6 +339,8 @@ async fn join_cluster(
         return Ok(introduction);
     }
     if let Some(introduction) = join::find_cluster(network, settings, start).await? {
+        // First, because a node whose store has an owner chooses no ports again.
+        chosen_ports::keep(settings, (identity.node, addrs.1), &introduction)?;
         store.claim(introduction.cluster_id, past)?;
         tracing::info!(cluster = %introduction.cluster_id, "this node joins a cluster");
         return Ok(introduction);

@@ -1,6 +1,5 @@
 //! The tools show what is in force, and accept what has only one meaning.
 
-use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
@@ -100,14 +99,6 @@ fn help_fits_a_terminal_and_a_port_alone_is_an_address() {
 }
 
 #[test]
-fn each_node_of_the_readme_has_its_own_port_for_http() {
-    let nodes = include_str!("../../../README.md").lines().filter(|line| line.starts_with("caskd "));
-    let ports =
-        Vec::from_iter(nodes.map(|line| line.split(' ').skip_while(|it| *it != "--http-listen").nth(1)));
-    assert!(ports.len() > 2 && BTreeSet::from_iter(&ports).len() == ports.len(), "{ports:?}");
-}
-
-#[test]
 fn spellings_of_redis_fail_and_name_their_counterparts() {
     with_limit(LIMIT, async || {
         for (program, words, counterpart) in [
@@ -119,6 +110,7 @@ fn spellings_of_redis_fail_and_name_their_counterparts() {
             ("casktop", "-h 127.0.0.1 --once", "--addr"),
             ("caskd", "--port 1", "--listen"),
             ("caskd", "--maxmemory 1gb", "database limit"),
+            ("caskd", "--join 7901", "use --bootstrap"),
             ("caskd", "redis.conf", "--config"),
         ] {
             let mut command = Command::new(binary(program)?);

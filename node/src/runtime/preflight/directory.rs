@@ -47,7 +47,7 @@ fn check_writable(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Names the process that has the store open, if there is one.
-fn holder(data_dir: &Path) -> Option<String> {
+pub(super) fn holder(data_dir: &Path) -> Option<String> {
     let lock = File::open(data_dir.join(STORE_FOLDER).join(LOCK_FILE)).ok()?;
     let Err(TryLockError::WouldBlock) = lock.try_lock_shared() else { return None };
     let id = io::read_to_string(lock).ok().and_then(|text| text.trim().parse::<u32>().ok());

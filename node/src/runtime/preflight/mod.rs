@@ -23,11 +23,24 @@ use caskade_config::{CommandLine, Problem, Settings};
 
 use self::obstacle::{Fix, Obstacle};
 use self::proposal::Proposal;
+use super::chosen_ports;
 use super::secret::{self, WITHOUT_HOME};
 use crate::member::original::forbidding_note;
 
+/// Returns the settings for the checks. They have port 0 for each port that the node will choose, or would
+/// choose with a directory that is not in use, because such a port is no obstacle. Blocks.
+pub(crate) fn settings_to_check(settings: &Settings) -> Settings {
+    let needs_other_directory =
+        || settings.may_choose_ports() && directory::holder(&settings.data_dir).is_some();
+    match chosen_ports::are_to_choose(settings) || needs_other_directory() {
+        true => settings.with_chosen_ports(|_| 0),
+        false => settings.clone(),
+    }
+}
+
 /// Returns the obstacles that this machine shows, without a connection to any node.
 pub(super) fn local_findings(settings: &Settings) -> Vec<Finding> {
+    let settings: &Settings = &settings_to_check(settings);
     let mut local = Preflight::begin(settings).examine_files(settings);
     // A start finds this out later, when it can name the original.
     if let Ok(secret) = &local.secret

@@ -8,10 +8,8 @@ use caskade_cluster::net;
 use caskade_config::Settings;
 
 use super::obstacle::{Fix, Obstacle};
+use crate::runtime::chosen_ports::PORT_STEP;
 use crate::runtime::listener::bind_unix;
-
-/// Distance between the ports of two nodes on one machine, as in the playground: 7900, 7910, 7920.
-const PORT_STEP: u16 = 10;
 
 /// One address on which a node listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

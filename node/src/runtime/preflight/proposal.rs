@@ -14,6 +14,7 @@ use super::bootstrap::{self, Meant, Survey};
 use super::directory;
 use super::obstacle::{Fix, Obstacle};
 use super::ports::{self, Port};
+use crate::runtime::chosen_ports::ports_in;
 
 /// Stands for a peer address that only the user knows. The settings reject it.
 const UNKNOWN_PEER: &str = "HOST:PEER_PORT";
@@ -104,7 +105,7 @@ fn free_ports(settings: &Settings, left: &[Port], survey: &Survey) -> Option<Vec
         _ => None,
     });
     for addr in listed.chain(&survey.member_addrs) {
-        reserved.extend(addr.split([':', '/']).filter_map(|part| part.parse::<u16>().ok()));
+        reserved.extend(ports_in(addr));
     }
     ports::free_instead_of(left, &reserved)
 }
@@ -156,7 +157,7 @@ impl fmt::Display for Proposal {
             }
             (true, false) => "To join the cluster as a new node, run:",
             (true, true) => {
-                "To found a separate cluster, run this (to join one, give --bootstrap the peer address of \
+                "To create a separate cluster, run this (to join one, give --bootstrap the peer address of \
                  a member):"
             }
         };

@@ -42,7 +42,7 @@ fn second_node_with_the_defaults_learns_all_obstacles_and_joins_by_the_pasted_li
                     --http-listen HOST:7928 --bootstrap HOST:7901";
         ensure!(proposal(&report)? == line, "{report}");
         let report = machine.report("caskd").await?;
-        ensure!(report.contains("To found a separate cluster"), "{report}");
+        ensure!(report.contains("To create a separate cluster"), "{report}");
         Ok(())
     });
 }
@@ -132,7 +132,7 @@ fn node_that_is_in_its_own_way_starts_by_the_pasted_line() {
         let machine = Machine::new()?;
         let report = machine.report("caskd --peer-listen HOST:7900 --bootstrap HOST:7908").await?;
         expect_reasons(&report, &["listen has the same port", "HOST:7908 is this node's own port"])?;
-        ensure!(report.contains("To found a separate cluster"), "{report}");
+        ensure!(report.contains("To create a separate cluster"), "{report}");
         cluster_of(&mut machine.start(proposal(&report)?)?).await.map(drop)
     });
 }
