@@ -4,7 +4,7 @@
 //! answer is no (absent key, condition not met, damaged store), 2 failed; `exit` has those of `health`.
 //! Commands use the port of Redis clients of the first node of `--addr` that answers and follow its
 //! redirections (`router`). `caskctl store` reads files instead. Only the history of
-//! `shell` is kept between runs.
+//! `shell` and the members of the cluster at the usual address are kept between runs.
 
 mod args;
 mod command;
@@ -24,7 +24,8 @@ use caskade_transfer::{
 use clap::CommandFactory as _;
 
 use crate::args::{
-    Args, AskingCommand, Command, DebugCommand, KeyCommand, LocalCommand, StoreCommand, UpgradeCommand,
+    Args, AskingCommand, ClusterCommand, Command, ConfigCommand, DebugCommand, KeyCommand, KeysCommand,
+    LocalCommand, StoreCommand, UpgradeCommand, WholeCommand,
 };
 use crate::client::Addr;
 use crate::exit::Exit;
@@ -50,12 +51,17 @@ async fn run(args: Args) -> anyhow::Result<Exit> {
     match args.command {
         Command::Asking(command) => {
             let target = match &args.collected {
-                None => args.target.read()?,
+                None if concerns_one_node(&command) => args.target.read()?,
+                None => args.target.find().await?,
                 Some(file) => Collected::open(file)?
                     .with_context(|| format!("{} is no file of `caskctl debug collect`", file.display()))?
                     .try_into()?,
             };
-            ask(&Addr::of(target).await, command, out).await
+            let addr: Addr = Addr::of(target).await;
+            let exit: Exit = ask(&addr, command, out).await?;
+            // Afterwards, because the command may have waited for nodes to join.
+            addr.remember_members().await;
+            Ok(exit)
         }
         Command::Local(LocalCommand::Shell(_)) if args.collected.is_some() => {
             bail!("the shell needs a running cluster, and so cannot use --from")
@@ -65,6 +71,20 @@ async fn run(args: Args) -> anyhow::Result<Exit> {
         }
         Command::Local(command) => run_here(command, &args.target, out).await,
     }
+}
+
+/// Returns whether a command tests or changes the asked node itself, so that no remembered member may stand
+/// in for that node.
+fn concerns_one_node(command: &AskingCommand) -> bool {
+    matches!(
+        command,
+        AskingCommand::Keys(KeysCommand::Ping)
+            | AskingCommand::Doctor { local: true, .. }
+            | AskingCommand::Snapshot(_)
+            | AskingCommand::Config { command: ConfigCommand::Set { all: false, .. } }
+            | AskingCommand::Config { command: ConfigCommand::Reset { saved: true, .. } }
+            | AskingCommand::Cluster(ClusterCommand::Cluster { command: WholeCommand::Takeover { .. } })
+    )
 }
 
 /// Returns whether the exit code of a command vouches for work or a check, and its output only reports on it.

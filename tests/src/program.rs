@@ -198,9 +198,9 @@ pub(crate) fn keep_from_aws(command: &mut Command) {
     command.envs(closed.into_iter().filter(|(name, _)| !own.iter().any(|own| own == name)));
 }
 
-/// Keeps a node from creating its cluster secret in the home of the user who runs the tests. A home that the
-/// test has set stays.
-fn keep_from_home(command: &mut Command) -> Result<()> {
+/// Keeps the cluster secret of nodes, and the members that the tools remember, out of the home of the user
+/// who runs the tests. A home that the test has set stays.
+pub(crate) fn keep_from_home(command: &mut Command) -> Result<()> {
     const STATE: &str = "XDG_STATE_HOME";
     let sets = |variable: &str| command.get_envs().any(|(name, value)| name == variable && value.is_some());
     match (sets(STATE), sets("HOME")) {

@@ -10,7 +10,7 @@ use pty_process::Size;
 use pty_process::blocking::{self, Pty};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::program::keep_from_aws;
+use crate::program::{keep_from_aws, keep_from_home};
 use crate::{eventually, lock};
 
 /// A program and its terminal. Dropping it kills the program's process group.
@@ -27,6 +27,7 @@ impl Terminal {
     /// The machine has no pseudo-terminal, or the program cannot be started.
     pub fn start(mut command: Command, columns: u16, rows: u16) -> Result<Self> {
         keep_from_aws(&mut command);
+        keep_from_home(&mut command)?;
         command.env("TERM", "xterm-256color");
         let (pty, pts) = blocking::open().context("opening a pseudo-terminal")?;
         pty.resize(Size::new(rows, columns))?;

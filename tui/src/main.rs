@@ -179,7 +179,7 @@ fn start(args: Args) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let collected = args.from.as_deref().map(Collected::open).transpose()?.flatten();
     let is_collected = collected.is_some();
-    let target = collected.map_or_else(|| args.target.read(), Target::try_from)?;
+    let target = collected.map_or_else(|| runtime.block_on(args.target.find()), Target::try_from)?;
     // A picture has a background of its own.
     let usual = if args.svg.is_some() { Theme::Dark } else { Look::of_terminal().theme };
     let theme = args.theme.unwrap_or(usual);

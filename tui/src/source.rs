@@ -57,6 +57,8 @@ const EVENTS_MAX: u32 = 200;
 pub struct Source {
     given: Vec<String>,
     known: Vec<String>,
+    /// The cluster and its members when they were last kept for later runs.
+    kept: (String, Vec<String>),
     current: String,
     connection: Option<MultiplexedConnection>,
     login: Login,
@@ -87,6 +89,7 @@ impl Source {
         Self {
             given: addrs,
             known: Vec::new(),
+            kept: Default::default(),
             current,
             connection: None,
             login: Login::default(),
@@ -133,6 +136,7 @@ impl Source {
     /// Adds the details to an answer.
     async fn complete(&mut self, mut snapshot: Snapshot, wanted: &Wanted) -> Snapshot {
         self.remember(&snapshot);
+        self.keep_members(&snapshot.status).await;
         let begun = Instant::now();
         let details = self.details(&snapshot, wanted).await;
         // A member that hangs delays the details, and the figures would be old when they are shown.
@@ -145,6 +149,17 @@ impl Source {
         let last = self.key_history.as_ref().filter(|_| matches!(details.key, Some(Ok(_))));
         snapshot.missing.extend(last.and_then(|last| Some(format!("{HISTORY_MISSING}{}", last.error()?))));
         Snapshot { details, ..snapshot }
+    }
+
+    /// Keeps the members for later runs of the tools, whenever they have changed.
+    async fn keep_members(&mut self, status: &Status) {
+        let present: (String, Vec<String>) = (status.cluster_id.clone(), self.known.clone());
+        if self.kept != present {
+            let nodes = std::iter::once(&self.current).chain(&self.given);
+            let nodes: Vec<Address> = nodes.filter_map(|addr| addr.parse().ok()).collect();
+            caskade_client::members::remember(&nodes, &self.login).await;
+            self.kept = present;
+        }
     }
 
     /// Tries one other node, if the current one has had no lease for a while. Changes to it if it serves.

@@ -22,8 +22,8 @@ use std::time::Duration;
 use caskade_api::advice::STILL_STARTING;
 use caskade_api::escape;
 use caskade_client::login::Login;
-use caskade_client::stream;
 use caskade_client::target::{Address, Target};
+use caskade_client::{members, stream};
 use caskade_kv::refusals::Refused;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisError, Value};
@@ -168,6 +168,11 @@ impl Addr {
         if let Some(choice) = &self.choice {
             choice.learn(members);
         }
+    }
+
+    /// Keeps the members for later runs, if this is the cluster at the usual address.
+    pub async fn remember_members(&self) {
+        members::remember(&self.addresses(), &self.login).await;
     }
 
     /// Makes later connections try this node first.

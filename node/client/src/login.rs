@@ -19,8 +19,9 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
+use crate::stream;
 use crate::surroundings::Surroundings;
-use crate::target::CONNECTION;
+use crate::target::{Address, CONNECTION};
 
 impl fmt::Debug for LoginArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -77,6 +78,8 @@ pub struct Login {
     is_background: bool,
     /// Whether the records that connections read show which expiries are relative.
     marks_relative: bool,
+    /// The id of the only cluster to which it connects; `None`: the user has chosen the addresses.
+    cluster: Option<String>,
     #[doc(hidden)]
     pub surroundings: Option<Arc<dyn Surroundings>>,
 }
@@ -219,6 +222,16 @@ impl Login {
         Self { marks_relative: true, ..self.clone() }
     }
 
+    /// Returns the same login, which connects only to nodes of this cluster.
+    pub(crate) fn only_for(&self, cluster: &str) -> Self {
+        Self { cluster: Some(cluster.to_owned()), ..self.clone() }
+    }
+
+    /// Returns the id of the only cluster to which it connects, if it is meant for remembered addresses.
+    pub fn cluster(&self) -> Option<&str> {
+        self.cluster.as_deref()
+    }
+
     /// Returns the same login for another program than `caskctl`.
     pub fn of_program(&self, name: &'static str) -> Self {
         Self { program: Some(name), ..self.clone() }
@@ -250,10 +263,10 @@ impl Login {
         port: u16,
         config: &AsyncConnectionConfig,
     ) -> RedisResult<MultiplexedConnection> {
-        if let Some(surroundings) = &self.surroundings {
-            let stream = surroundings.open(host, port)?;
+        if self.surroundings.is_some() || self.cluster.is_some() {
+            let stream = stream::open(&Address { host: host.to_owned(), port }, self).await?;
             let (connection, driver) =
-                MultiplexedConnection::new_with_config(&Default::default(), stream, config.clone()).await?;
+                MultiplexedConnection::new_with_config(&self.library_name(), stream, config.clone()).await?;
             tokio::spawn(driver);
             return self.log_in(connection).await;
         }
@@ -295,12 +308,16 @@ impl Login {
         Ok(connection)
     }
 
+    fn library_name(&self) -> RedisConnectionInfo {
+        RedisConnectionInfo::default()
+            .set_lib_name(self.program.unwrap_or("caskctl"), env!("CARGO_PKG_VERSION"))
+    }
+
     fn client(&self, host: &str, port: u16) -> RedisResult<redis::Client> {
         let host = host.to_owned();
-        let named = RedisConnectionInfo::default()
-            .set_lib_name(self.program.unwrap_or("caskctl"), env!("CARGO_PKG_VERSION"));
-        let info_of =
-            |addr: ConnectionAddr| addr.into_connection_info().map(|it| it.set_redis_settings(named));
+        let info_of = |addr: ConnectionAddr| {
+            addr.into_connection_info().map(|it| it.set_redis_settings(self.library_name()))
+        };
         let Some(tls) = &self.tls else {
             return redis::Client::open(info_of(ConnectionAddr::Tcp(host, port))?);
         };

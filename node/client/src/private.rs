@@ -3,7 +3,14 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// Returns the path of a file that the tools keep between runs, by the XDG Base Directory Specification.
+pub fn state_file(name: &str) -> Option<PathBuf> {
+    let folder = |variable: &str| std::env::var_os(variable).map(PathBuf::from).filter(|it| it.is_absolute());
+    let state: PathBuf = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")))?;
+    Some(state.join("caskade").join(name))
+}
 
 /// Returns options for writing, with which a new file is private. An existing file keeps its mode.
 pub fn options() -> OpenOptions {

@@ -11,14 +11,23 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::login::{Login, Tls, crypto};
+use crate::members;
 pub use crate::surroundings::{Stream, Surroundings};
 use crate::target::Address;
 
 /// Connects to a node with the certificates of `login`. Sends no password, and has no time limit.
 ///
 /// # Errors
-/// The certificates cannot be used, or the connection fails.
+/// The certificates cannot be used, the connection fails, or the login is only for another cluster.
 pub async fn open(address: &Address, login: &Login) -> io::Result<Box<dyn Stream>> {
+    let mut stream: Box<dyn Stream> = connect(address, login).await?;
+    if let Some(cluster) = login.cluster() {
+        members::confirm(&mut stream, cluster).await?;
+    }
+    Ok(stream)
+}
+
+async fn connect(address: &Address, login: &Login) -> io::Result<Box<dyn Stream>> {
     if let Some(surroundings) = &login.surroundings {
         return surroundings.open(&address.host, address.port);
     }

@@ -19,11 +19,10 @@ use serde::Deserialize;
 
 use crate::collected::Collected;
 use crate::login::{Login, LoginArgs};
+use crate::members;
 
 /// Heading of the flags that name a cluster, in the help.
 pub const CONNECTION: &str = "Connection";
-/// Where a node listens for clients by default.
-const USUAL_ADDRESS: &str = "127.0.0.1:7900";
 
 /// Address of a node for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +31,13 @@ pub struct Address {
     pub host: String,
     /// Port.
     pub port: u16,
+}
+
+impl Address {
+    /// Returns the address at which a node listens for clients by default.
+    pub(crate) fn usual() -> Self {
+        Self { host: "127.0.0.1".to_owned(), port: 7900 }
+    }
 }
 
 impl fmt::Display for Address {
@@ -123,7 +129,7 @@ impl FromStr for Place {
 pub struct TargetArgs {
     /// Client addresses of nodes, separated by commas: HOST:PORT, or URLs such as
     /// rediss://user@db1:7900. The first node that answers is asked; any node works [env: CASKADE_ADDR]
-    /// [default: 127.0.0.1:7900].
+    /// [default: 127.0.0.1:7900, or another member of its cluster while that node is down].
     #[arg(long, global = true, help_heading = CONNECTION, value_delimiter = ',', value_name = "HOST:PORT")]
     addr: Vec<Place>,
     /// Profile with addresses and login, from ~/.config/caskade/config.toml.
@@ -195,14 +201,32 @@ impl TargetArgs {
     /// # Errors
     /// There is no such profile, a file cannot be read, or the options contradict each other.
     pub fn read(&self) -> anyhow::Result<Target> {
+        self.read_named().map(|(target, _)| target)
+    }
+
+    /// Returns the cluster as [`Self::read`] does. If the user has named no address and the usual one does
+    /// not answer, the cluster has the remembered [`members`], too.
+    ///
+    /// # Errors
+    /// As [`Self::read`], or the password may be meant for either of two servers.
+    pub async fn find(&self) -> anyhow::Result<Target> {
+        match self.read_named()? {
+            (target, true) => Ok(target),
+            (target, false) => members::recall(target).await,
+        }
+    }
+
+    /// Returns the cluster, and whether the user has named its addresses.
+    fn read_named(&self) -> anyhow::Result<(Target, bool)> {
         if let Some(given) = &self.given {
-            return Ok(Target::clone(given));
+            return Ok((Target::clone(given), true));
         }
         let file = profile_file(&variable);
         let chosen = self.choose(&variable, file.as_deref())?;
+        let is_named: bool = !chosen.places.is_empty();
         let mut addresses = chosen.places.into_iter().map(|place| place.address);
-        let first = addresses.next().context("no address of a node was given")?;
-        Ok(Target { first, others: addresses.collect(), login: chosen.login.read()? })
+        let first = addresses.next().unwrap_or_else(Address::usual);
+        Ok((Target { first, others: addresses.collect(), login: chosen.login.read()? }, is_named))
     }
 
     /// Returns the target for each profile of the user, by name, and the one in use first. Empty without
@@ -256,7 +280,7 @@ impl TargetArgs {
             }
         }
         let places = layers.iter().map(|layer| &layer.places).find(|places| !places.is_empty());
-        let places = places.cloned().map_or_else(|| self::places([USUAL_ADDRESS]), Ok)?;
+        let places = places.cloned().unwrap_or_default();
         let url = places.first().map(|place| place.login.clone()).unwrap_or_default();
         ensure!(
             places.iter().all(|place| place.login == url),

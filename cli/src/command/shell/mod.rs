@@ -49,8 +49,9 @@ pub(crate) async fn run(args: &ShellArgs, target: &TargetArgs, out: &mut Output)
         false => Form::Raw(out.view(args.raw)),
     };
     let flags = target.tls_flags()?.into_iter().chain(out.json.then(|| "--json".into())).collect();
-    let mut session = Session::new(Addr::of(target.read()?).await);
+    let mut session = Session::new(Addr::of(target.find().await?).await);
     session.connect().await?;
+    session.any.remember_members().await;
     let mut shell =
         Shell { session, own: Own::new(flags), specs: Specs::default(), form, interrupt: None, out };
     if !args.only.is_empty() {

@@ -52,9 +52,10 @@ impl Own {
             line.iter().any(|word| is_flag(word, "--db")) || line.first() == Some(&"-n".into());
         let database = addr.database().filter(|number| *number != 0 && !names_database);
         command.args(database.map(|number| format!("--db={number}")));
+        // Remembered addresses would count as named ones, which get the password without a check.
+        command.envs(addr.login().cluster().is_none().then(|| ("CASKADE_ADDR", addresses.join(","))));
         // Other users can read a command line, but not the variables.
         command
-            .env("CASKADE_ADDR", addresses.join(","))
             .env("CASKADE_USER", addr.login().user().unwrap_or_default())
             .env("CASKADE_PASSWORD", addr.login().password().unwrap_or_default())
             .env_remove("CASKADE_PROFILE")

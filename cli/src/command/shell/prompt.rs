@@ -43,7 +43,7 @@ impl Prompt {
         let mut editor = Editor::with_config(config.completion_type(CompletionType::List).build())
             .context("cannot use the terminal; pipe the commands into the shell instead")?;
         editor.set_helper(Some(Assistant { specs: Specs::default(), program, has_colours }));
-        let file = history_file();
+        let file = caskade_client::private::state_file("history");
         if let Some(file) = file.as_ref().filter(|file| file.exists())
             && let Err(error) = editor.load_history(file)
         {
@@ -88,12 +88,6 @@ impl Prompt {
         // The library gives the file mode 0600.
         Ok(self.editor.append_history(file)?)
     }
-}
-
-fn history_file() -> Option<PathBuf> {
-    let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")))?;
-    Some(state.join("caskade/history"))
 }
 
 /// Returns whether a line may have a password, also if it is wrongly quoted or follows `caskctl call`.

@@ -33,8 +33,8 @@ pub(super) async fn run(
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
     match command {
-        BackupCommand::Create(args) => create(&Addr::of(target.read()?).await, path, args, out).await,
-        BackupCommand::Restore(args) => restore(&Addr::of(target.read()?).await, path, args, out).await,
+        BackupCommand::Create(args) => create(&Addr::of(target.find().await?).await, path, args, out).await,
+        BackupCommand::Restore(args) => restore(&Addr::of(target.find().await?).await, path, args, out).await,
         BackupCommand::List { .. } => {
             let survey = Folder::open(path)?.survey()?;
             listing::print(&survey.complete, &survey.damaged, out)

@@ -63,8 +63,10 @@ pub(super) async fn run(
 ) -> anyhow::Result<Exit> {
     let bucket = &Arc::new(block_in_place(|| Bucket::open(url))?);
     match command {
-        BackupCommand::Create(args) => create(bucket, &Addr::of(target.read()?).await, args, out).await,
-        BackupCommand::Restore(args) => restore(bucket, &Addr::of(target.read()?).await, args, out).await,
+        BackupCommand::Create(args) => create(bucket, &Addr::of(target.find().await?).await, args, out).await,
+        BackupCommand::Restore(args) => {
+            restore(bucket, &Addr::of(target.find().await?).await, args, out).await
+        }
         BackupCommand::List { .. } => {
             let catalog = block_in_place(|| Catalog::read(bucket))?;
             listing::print(&catalog.descriptions(), &catalog.damaged, out)

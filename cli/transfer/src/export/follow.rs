@@ -79,7 +79,7 @@ pub(super) async fn run(
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
     let (target, database) = Addr::of_url(url, "target").await?;
-    let source = source.read()?;
+    let source = source.find().await?;
     let only = Pair::of(source.login.database(), args.database, database)?;
     follow(path, (source, target), only, args, out).await
 }

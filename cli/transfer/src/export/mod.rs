@@ -206,7 +206,7 @@ async fn collect(args: &ExportArgs, target: &TargetArgs, progress: &mut Progress
             is_rescue: true,
         });
     }
-    let addr = Addr::of(target.read()?).await;
+    let addr = Addr::of(target.find().await?).await;
     let mut client = Client::connect(&addr).await?;
     let status = members::status(&mut client).await?;
     // A user who may only read keys can still export them.

@@ -99,7 +99,7 @@ pub(super) async fn run(
     out: &mut Output,
 ) -> anyhow::Result<Exit> {
     let (source, database) = Addr::of_url_or_sentinels(&args.source, "source of --follow").await?;
-    let target = target.read()?;
+    let target = target.find().await?;
     let job = Job {
         command: "import",
         server: source.to_string(),

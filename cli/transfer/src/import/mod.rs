@@ -55,7 +55,7 @@ pub async fn run(args: &ImportArgs, target: &TargetArgs, out: &mut Output) -> an
     if let Some(path) = &args.follow {
         return follow::run(path, args, target, out).await.map_err(crate::exit::as_text);
     }
-    let addr = Addr::of(target.read()?).await;
+    let addr = Addr::of(target.find().await?).await;
     let mut import = Import::connect(&addr, args).await?;
     read(&mut import, &addr, args).await?;
     libraries::import(&addr, args, &mut import.account).await;

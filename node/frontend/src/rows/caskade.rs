@@ -18,8 +18,8 @@ rows! {
               "Returns the records of a partition that are newer than a version, or reads them ahead."),
     cluster::for_tools => spec("cask.cluster", -2, GROUP, NOSCRIPT | NO_MULTI).acl(acl::KEYSPACE | acl::READ)
         .of(Cluster)
-        .docs("NODES|SLOTS|KEYSLOT key|GETKEYSINSLOT slot count",
-              "Runs these subcommands of CLUSTER, also on a standalone node."),
+        .docs("ID|MEMBERS|NODES|SLOTS|KEYSLOT key|GETKEYSINSLOT slot count",
+              "Returns the cluster's id or its members' addresses, or runs CLUSTER on a standalone node."),
     cask::commit => spec("cask.commit", -3, GROUP, OF_ADMIN).of(Cluster)
         .docs("operation... token", "Executes the plan with the given token, and returns the plan as JSON."),
     tuning::config => spec("cask.config", -2, GROUP, OF_ADMIN).of(Cluster)

@@ -37,6 +37,10 @@ pub(super) fn check(command: &Command, context: &Context<'_>, args: Args<'_>) ->
     if access.is_free(&client.session) {
         return Ok(());
     }
+    // The tools ask for it before they trust a remembered address with a password.
+    if args.len() == 2 && command.name == "cask.cluster" && args.get(1).eq_ignore_ascii_case(b"id") {
+        return Ok(());
+    }
     // Backups need this answer, also those of users whose rules are older than the command. It shows no key.
     if args.len() == 1 && command.name == "cask.databases" && access.is_admitted(&client.session) {
         return Ok(());

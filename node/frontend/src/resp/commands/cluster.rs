@@ -57,6 +57,16 @@ pub(super) fn for_tools(context: &mut Context<'_>, args: Args<'_>) -> Handled {
     match (args.get(1).to_ascii_lowercase().as_slice(), args.len()) {
         (b"nodes" | b"slots", 2) | (b"keyslot", 3) => cluster(context, args),
         (b"getkeysinslot", 4) => keys_in_slot(context, args),
+        (b"id", 2) => {
+            context.to.status(&context.server.node.cluster_id());
+            Ok(Reply::Written)
+        }
+        (b"members", 2) => {
+            let nodes: Vec<SlotNode> = context.server.node.cluster_slots(context.client.local).nodes;
+            context.to.array(nodes.len());
+            nodes.iter().for_each(|node| context.to.bulk(node.place.bracketed().as_bytes()));
+            Ok(Reply::Written)
+        }
         _ => Err(syntax_error()),
     }
 }
