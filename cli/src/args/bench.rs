@@ -57,7 +57,8 @@ pub(crate) struct BenchArgs {
     /// due, so that a stall shows in all requests that it delays [default: as many as possible].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) rate: Option<u64>,
-    /// Run each phase on this server, too, and print the ratios: redis://HOST:PORT. Writes keys there.
+    /// Run each phase on this server, too, and print the ratios and the durability of both:
+    /// redis://HOST:PORT. Writes keys there.
     #[arg(long, value_name = "URL")]
     pub(crate) vs: Option<String>,
     /// Measure nothing, and delete the keys that a benchmark with these flags has left. A key with another

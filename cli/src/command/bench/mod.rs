@@ -6,6 +6,7 @@
 //! this bound before it sends anything.
 
 mod dataset;
+mod durability;
 mod leftovers;
 mod phase;
 mod report;
@@ -18,6 +19,7 @@ use anyhow::bail;
 use caskade_client::target::Target;
 
 use self::dataset::Dataset;
+use self::durability::Durability;
 use self::phase::{Mix, Outcome, Phase};
 use crate::args::{BenchArgs, Load};
 use crate::client::{Addr, Client, ClientError};
@@ -54,6 +56,10 @@ pub(crate) async fn run(addr: &Addr, args: &BenchArgs, out: &mut Output) -> anyh
         }
         return Ok(Exit::Done);
     }
+    let durability: Option<[Durability; 2]> = match &peer {
+        Some(peer) => Some(durability::state_both(addr, peer, out).await?),
+        None => None,
+    };
     let mut good = true;
     let mut phases = phases(args.load, args.requests, keyspace).into_iter();
     while let Some((mix, requests)) = phases.next() {
@@ -80,6 +86,10 @@ pub(crate) async fn run(addr: &Addr, args: &BenchArgs, out: &mut Output) -> anyh
                 (report(&theirs, None), report::ratios(&outcome, &theirs));
             text = format!("{text}\nat {peer}, {their_text}\nratio to {peer}: {}", ratios.0);
             (json["vs"], json["ratios"]) = (their_json, ratios.1);
+        }
+        if let Some([ours, theirs]) = &durability {
+            json["durability"] = ours.text.as_str().into();
+            json["vs"]["durability"] = theirs.text.as_str().into();
         }
         out.either(&text, &json)?;
         out.flush()?;

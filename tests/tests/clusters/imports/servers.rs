@@ -215,3 +215,30 @@ fn collection_whose_dump_has_an_unknown_type_is_named_and_not_read_by_ranges() {
         Ok(())
     });
 }
+
+#[test]
+fn bench_against_redis_states_the_durability_of_both() {
+    with_node(async |node, _| {
+        let Redis { server, url, .. } = &mut Redis::start("").await?;
+        let lines = async |url: &str| -> Result<Vec<String>> {
+            let report = node.caskctl(0, &["bench", "-n", "20", "-c", "1", "--vs", url]).await?.stdout;
+            ensure!(report.starts_with("durability\n") && report.contains("ratio to"), "{report}");
+            Ok(report.lines().skip(1).map_while(|line| line.strip_prefix("  ")).map(str::to_owned).collect())
+        };
+        let ours = format!("{}  replies before the sync (sync never); 1 copy of each key", node.addr);
+        let theirs =
+            format!("{}  stores nothing on disk (appendonly no, save \"\"); no replica", server.addr);
+        let found = lines(url).await?;
+        ensure!(found == [ours, theirs], "{found:?}");
+
+        server.run("CONFIG SET appendfsync always; CONFIG SET appendonly yes").await?;
+        let found = lines(url).await?;
+        ensure!(found[1].contains("syncs each write before the reply (appendfsync always)"), "{found:?}");
+        ensure!(found[2].starts_with(&format!("only {} waits for the disk", server.addr)), "{found:?}");
+
+        server.run("ACL SETUSER app on >pw ~* +@all -config").await?;
+        let found = lines(&url.replace("://", "://app:pw@")).await?;
+        ensure!(found.len() == 2 && found[1].contains("unknown: the server does not report"), "{found:?}");
+        Ok(())
+    });
+}
