@@ -25,7 +25,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 pub(crate) use self::bench::{BenchArgs, Distribution, Load};
 pub(crate) use self::cluster::{ClusterCommand, OrderArgs, PartitionCommand, WholeCommand};
 pub(crate) use self::database::{DatabaseCommand, PlacementArgs};
-pub(crate) use self::health::{Awaited, UpgradeCommand, WaitCommand};
+pub(crate) use self::health::{Awaited, DoctorArgs, UpgradeCommand, WaitCommand};
 pub(crate) use self::inspection::{CallArgs, ConfigCommand, DebugCommand, EventsArgs, Severity, SlowlogArgs};
 pub(crate) use self::keys::{KeyCommand, KeysCommand, OutlierArgs, ScanArgs, SetArgs};
 pub(crate) use self::local::{CertCommand, PlaygroundArgs};
@@ -48,7 +48,7 @@ pub(crate) struct Args {
     pub(crate) target: TargetArgs,
     /// Ask a file of `debug collect` instead of a running cluster.
     #[arg(long = "from", global = true, value_name = "FILE", conflicts_with_all = ["addr", "profile"])]
-    #[arg(help_heading = CONNECTION)]
+    #[arg(help_heading = CONNECTION, hide_short_help = true)]
     pub(crate) collected: Option<PathBuf>,
     /// Print JSON; commands about the cluster print the node's answer unchanged.
     #[arg(long, global = true, display_order = 900)]
@@ -61,7 +61,7 @@ pub(crate) struct Args {
 const HELP_COLUMNS: usize = 80;
 
 /// The commands by their purpose, in the order of the help.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Look", &["health", "status", "nodes", "ring", "tasks", "events", "top"]),
     (
         "Find trouble",
@@ -75,8 +75,32 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "watch", "ping", "shell",
         ],
     ),
-    ("Copy data", &["backup", "export", "import", "snapshot", "store"]),
+    ("Copy data", &["backup", "export", "import"]),
     ("Set up", &["playground", "cert", "hash-password", "completions", "man", "help"]),
+    ("Files of one node", &["snapshot", "store"]),
+];
+
+/// The commands that most users need.
+const COMMON: [&str; 19] = [
+    "health",
+    "status",
+    "nodes",
+    "events",
+    "top",
+    "doctor",
+    "plan",
+    "wait",
+    "config",
+    "get",
+    "set",
+    "del",
+    "scan",
+    "restore",
+    "shell",
+    "backup",
+    "export",
+    "import",
+    "playground",
 ];
 
 /// Parses the command line; ends the program after a help text or an error.
@@ -99,29 +123,48 @@ fn ignored_flag(command: &Command, line: &[OsString]) -> Option<&'static str> {
     ["--addr", "--profile"].into_iter().find(is_given).filter(|_| is_playground)
 }
 
-/// Lists the commands in the help by their groups.
+/// Lists the commands in the help by their groups: the common ones for `-h`, and all for `--help`.
 fn with_groups(mut program: clap::Command) -> clap::Command {
     program.build();
-    let mut list = String::new();
+    let common: String = list_commands(&program, |name| COMMON.contains(&name));
+    let all: String = list_commands(&program, |_| true);
+    program
+        .before_help(format!("{common}\n\n`caskctl --help` lists all commands and flags."))
+        .before_long_help(all)
+        .help_template(
+            "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}Options:\n{options}{after-help}",
+        )
+}
+
+/// Formats the groups that have a listed command, with an empty line between them.
+fn list_commands(program: &clap::Command, is_listed: fn(&str) -> bool) -> String {
+    let mut groups: Vec<String> = Vec::new();
     for (group, names) in GROUPS {
-        list.push_str(&format!("{group}:\n"));
-        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            let mut line = format!("  {:<13}", command.get_name());
-            for word in about.split(' ') {
-                if line.len() + 1 + word.len() > HELP_COLUMNS {
-                    list.push_str(&format!("{line}\n"));
-                    line = " ".repeat(15);
-                }
-                line.push_str(&format!(" {word}"));
-            }
-            list.push_str(&format!("{line}\n"));
+        let entries: Vec<String> = names
+            .iter()
+            .filter(|name| is_listed(name))
+            .filter_map(|name| program.find_subcommand(name).map(entry))
+            .collect();
+        if !entries.is_empty() {
+            groups.push(format!("{group}:\n{}", entries.join("\n")));
         }
-        list.push('\n');
     }
-    program.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}Options:\n{{options}}{{after-help}}"
-    ))
+    groups.join("\n\n")
+}
+
+/// Formats the name of a command and its summary, within [`HELP_COLUMNS`].
+fn entry(command: &clap::Command) -> String {
+    let about: String = command.get_about().map(ToString::to_string).unwrap_or_default();
+    let mut full_lines: String = String::new();
+    let mut line: String = format!("  {:<13}", command.get_name());
+    for word in about.split(' ') {
+        if line.len() + 1 + word.len() > HELP_COLUMNS {
+            full_lines.push_str(&format!("{line}\n"));
+            line = " ".repeat(15);
+        }
+        line.push_str(&format!(" {word}"));
+    }
+    full_lines + &line
 }
 
 #[derive(Debug, Subcommand)]
@@ -141,23 +184,17 @@ pub(crate) enum AskingCommand {
     ///
     /// The remedy follows; into a pipe, on standard error.
     ///
-    /// Exit codes: 0 whole, 1 degraded (every key is served, but an operator should look), 3 unavailable
+    /// Exit codes: 0 healthy, 1 degraded (every key is served, but an operator should look), 3 unavailable
     /// (some requests fail), 69 the node does not answer.
     #[command(after_help = examples!("health", "health --watch=5"))]
     Health(WatchOption),
-    /// Ask all nodes, and print causes of trouble with their remedies.
+    /// Ask all nodes, and print each cause of trouble with its likely remedy.
+    ///
+    /// docs/checks.md explains each check.
     ///
     /// Exit codes: 0 nothing found, or only advice; 1 warnings; 3 errors.
-    #[command(after_help = examples!("doctor", "doctor --local"))]
-    Doctor {
-        /// Examine this machine instead, on which the asked node runs: clock, disk, memory, limits, modes of
-        /// files.
-        #[arg(long)]
-        local: bool,
-        /// Count advice as a warning, so that it gives exit code 1.
-        #[arg(long)]
-        strict: bool,
-    },
+    #[command(after_help = examples!("doctor", "doctor --all-remedies", "doctor --local"))]
+    Doctor(DoctorArgs),
     /// Prepare an upgrade to the version of this program.
     #[command(after_help = examples!("upgrade check", "--addr db1:7900 upgrade check --json"))]
     Upgrade {
@@ -190,8 +227,8 @@ pub(crate) enum AskingCommand {
     /// Preview a change of the nodes that hold the data; --commit executes it.
     #[command(after_help = examples!("plan leave db2", "plan leave db2 --commit"))]
     Plan(PlanArgs),
-    /// Give up partitions whose last complete copy is lost or damaged: prints the loss, and executes with
-    /// --confirm.
+    /// Accept the data loss of partitions whose last complete copy is lost or damaged: prints the loss, and
+    /// executes with --confirm.
     #[command(after_help = examples!(
         "partition give-up all",
         "partition give-up 17 --confirm 'lose partition 17'"
@@ -395,6 +432,18 @@ mod tests {
         assert!(plan.is_some_and(|line| line.trim_start().starts_with("plan ")), "{help}");
     }
 
+    #[test]
+    fn short_help_lists_the_common_commands_and_long_help_lists_all() {
+        let mut program = with_groups(Args::command());
+        let (short, long) = (program.render_help().to_string(), program.render_long_help().to_string());
+        let lists = |help: &str, name: &str| help.contains(&format!("\n  {name} "));
+        assert!(COMMON.iter().all(|name| lists(&short, name)), "{short}");
+        for name in program.get_subcommands().map(clap::Command::get_name) {
+            assert!(lists(&long, name) && lists(&short, name) == COMMON.contains(&name), "{name}");
+        }
+        assert!(short.contains("`caskctl --help`") && !short.contains("Files of one node"), "{short}");
+    }
+
     /// Checks that the flags of the connection end the help of each subcommand, under their heading.
     fn check_order_of_flags(command: &mut clap::Command) {
         for command in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
@@ -404,8 +453,12 @@ mod tests {
                 let first_words = text.lines().filter_map(|line| line.split_whitespace().next());
                 first_words.filter(|word| word.starts_with("--")).map(str::to_owned).collect()
             };
+            assert_eq!(flags(rest).join(" "), "--addr --profile --user --askpass --tls --db", "{help}");
+            let long = command.render_long_help().to_string();
+            let (_, rest) = long.split_once("\nConnection:\n").unwrap_or_else(|| panic!("{long}"));
             let all = "--addr --profile --user --pass --askpass --tls --cacert --cert --key --db --from";
-            assert_eq!(flags(rest).join(" "), all, "{help}");
+            let heads = rest.lines().filter(|line| line.len() - line.trim_start().len() < 10);
+            assert_eq!(flags(&Vec::from_iter(heads).join("\n")).join(" "), all, "{long}");
             assert_eq!(flags(own).last().map(String::as_str), Some("--json"), "{help}");
             check_order_of_flags(command);
         }

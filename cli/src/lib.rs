@@ -92,7 +92,7 @@ fn is_job(command: &Command) -> bool {
     match command {
         Command::Asking(command) => matches!(
             command,
-            AskingCommand::Doctor { .. }
+            AskingCommand::Doctor(_)
                 | AskingCommand::Key { command: KeyCommand::Restore { .. } }
                 | AskingCommand::Restore(_)
                 | AskingCommand::Snapshot(_)
@@ -113,8 +113,7 @@ async fn ask(addr: &Addr, command: AskingCommand, out: &mut Output) -> anyhow::R
         Asking::Health(watch) => {
             repeat(watch.every_ms, out, async |out| command::health::health(addr, out).await).await
         }
-        Asking::Doctor { local: false, strict } => command::doctor::cluster(addr, strict, out).await,
-        Asking::Doctor { local: true, strict } => command::doctor::local(addr, strict, out).await,
+        Asking::Doctor(args) => command::doctor::run(addr, &args, out).await,
         Asking::Upgrade { command: UpgradeCommand::Check } => command::upgrade::check(addr, out).await,
         Asking::Wait { command, timeout_ms } => {
             command::health::wait(addr, &command, timeout_ms.map(Duration::from_millis), out).await

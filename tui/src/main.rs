@@ -26,6 +26,7 @@ struct Args {
         long, value_name = "MS", default_value_t = 1000,
         value_parser = clap::value_parser!(u64).range(100..=60_000)
     )]
+    #[arg(hide_short_help = true)]
     interval: u64,
     /// The first screen: overview, nodes, ring, tasks, events, alerts, clients, slow, keys, node, load,
     /// store or plan.
@@ -33,21 +34,25 @@ struct Args {
     screen: FirstScreen,
     /// The key that the screen `keys` shows.
     #[arg(long, value_name = "KEY", default_value = "")]
+    #[arg(hide_short_help = true)]
     show_key: String,
     /// Print one frame of plain text and exit; exit code 1 if no node answers.
     #[arg(long)]
     once: bool,
     /// Write one frame with its colours as an SVG file and exit; exit code 1 if no node answers.
     #[arg(long, value_name = "FILE", conflicts_with = "once")]
+    #[arg(hide_short_help = true)]
     svg: Option<PathBuf>,
     /// Columns and rows of that frame [default: the size of the terminal, else 120x40].
     #[arg(long, value_name = "WxH")]
+    #[arg(hide_short_help = true)]
     size: Option<Size>,
     /// Number of rounds of requests before that frame, so that its curves have a history.
     #[arg(
         long, value_name = "COUNT", default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=600)
     )]
+    #[arg(hide_short_help = true)]
     rounds: u32,
     /// Colours of the terminal [default: by NO_COLOR, TERM and COLORFGBG, else dark].
     #[arg(long, value_name = "NAME")]
@@ -58,15 +63,18 @@ struct Args {
     /// Record the answers in a new file, some 10 KB a second for a small cluster; it has no keys and no
     /// values.
     #[arg(long, value_name = "FILE", conflicts_with = "from")]
+    #[arg(hide_short_help = true)]
     record: Option<PathBuf>,
     /// Show a recording, or a file of `caskctl debug collect`, instead of a live cluster.
     #[arg(long, value_name = "FILE")]
+    #[arg(hide_short_help = true)]
     from: Option<PathBuf>,
-    /// Send no orders to the cluster: only read.
+    /// Turn off the actions that change the cluster: only read.
     #[arg(long)]
     read_only: bool,
     /// Leave the mouse to the terminal, which then selects text; the key m changes it.
     #[arg(long)]
+    #[arg(hide_short_help = true)]
     no_mouse: bool,
     #[command(flatten)]
     target: TargetArgs,
@@ -258,6 +266,16 @@ mod tests {
         assert_eq!("80x24".parse(), Ok(Size { width: 80, height: 24 }));
         for text in ["", "80", "80x", "x24", "19x24", "80x9", "501x24", "80x201", "-1x5", "80x24x2"] {
             assert!(text.parse::<Size>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_long_help_has_the_flags_that_few_users_need() {
+        let (short, long) = (Args::command().render_help(), Args::command().render_long_help());
+        let (short, long) = (short.to_string(), long.to_string());
+        assert!(["--addr <", "--screen <", "--read-only"].iter().all(|flag| short.contains(flag)), "{short}");
+        for flag in ["--svg <", "--rounds <", "--record <", "--cacert <"] {
+            assert!(long.contains(flag) && !short.contains(flag), "{flag}: {short}");
         }
     }
 

@@ -1,7 +1,22 @@
-//! Arguments of `wait` and `upgrade`.
+//! Arguments of `doctor`, `wait` and `upgrade`.
 
 use caskade_transfer::examples;
-use clap::{Subcommand, ValueEnum};
+use clap::{Args as ClapArgs, Subcommand, ValueEnum};
+
+#[derive(Debug, ClapArgs)]
+pub(crate) struct DoctorArgs {
+    /// Print every remedy of each finding, such as the commands that replace a lost node. With --json, all
+    /// are always printed.
+    #[arg(long)]
+    pub(crate) all_remedies: bool,
+    /// Examine this machine instead, on which the asked node runs: clock, disk, memory, limits, modes of
+    /// files.
+    #[arg(long)]
+    pub(crate) local: bool,
+    /// Count advice as a warning, so that it gives exit code 1.
+    #[arg(long)]
+    pub(crate) strict: bool,
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::Context as _;
-use caskade_api::doctor::{self, Examined, Finding, Member, Severity};
+use caskade_api::doctor::{self, DATABASE_MOVE, Examined, Finding, Member, Severity};
 use caskade_api::sorting::IndexSort;
 use caskade_api::{MemberStatus, Status, machine};
 use redis::cmd;
@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::database::about_move;
 use crate::advice;
+use crate::args::DoctorArgs;
 use crate::client::{Addr, Client, ClientError};
 use crate::exit::Exit;
 use crate::members::{self, Answer};
@@ -26,7 +27,11 @@ struct JsonFinding<'a> {
 }
 
 /// Runs `caskctl doctor`.
-pub(crate) async fn cluster(addr: &Addr, is_strict: bool, out: &mut Output) -> anyhow::Result<Exit> {
+pub(crate) async fn run(addr: &Addr, args: &DoctorArgs, out: &mut Output) -> anyhow::Result<Exit> {
+    if args.local { local(addr, args, out).await } else { cluster(addr, args, out).await }
+}
+
+async fn cluster(addr: &Addr, args: &DoctorArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let mut client = Client::connect(addr).await?;
     let status = client.question(&cmd("CASK.STATUS")).await?;
     let nodes = client.question(&cmd("CASK.NODES")).await?;
@@ -37,13 +42,13 @@ pub(crate) async fn cluster(addr: &Addr, is_strict: bool, out: &mut Output) -> a
     let mut found = doctor::examine(&Examined { status, nodes, ring, members });
     // The other findings must not depend on this answer, which a user's rights or a recording may lack.
     if let Some((cause, remedy)) = client.databases().await.ok().as_ref().and_then(about_move) {
-        found.push(Finding { check: "database-move", severity: Severity::Warning, cause, remedy });
+        found.push(Finding { check: DATABASE_MOVE.name, severity: DATABASE_MOVE.severity, cause, remedy });
     }
-    report(found, doctor::checks(), is_strict, out)
+    report(found, doctor::checks(), args, out)
 }
 
-/// Runs `caskctl doctor --local`: examines this machine, on which the asked node runs.
-pub(crate) async fn local(addr: &Addr, is_strict: bool, out: &mut Output) -> anyhow::Result<Exit> {
+/// Examines this machine, on which the asked node runs.
+async fn local(addr: &Addr, args: &DoctorArgs, out: &mut Output) -> anyhow::Result<Exit> {
     let mut client = Client::connect(addr).await?;
     let settings: BTreeMap<String, String> = client.ask(cmd("CONFIG").arg("GET").arg("*")).await?;
     let info: String = client.ask(cmd("INFO").arg("server")).await?;
@@ -68,7 +73,7 @@ pub(crate) async fn local(addr: &Addr, is_strict: bool, out: &mut Output) -> any
     let secrets =
         ["cluster_secret_file", "cluster_second_secret_file", "tls_key"].into_iter().filter_map(path);
     found.private_files = machine::private_files(secrets.chain([data_dir.join("node.key")]));
-    report(doctor::examine_machine(&found), doctor::machine_checks(), is_strict, out)
+    report(doctor::examine_machine(&found), doctor::machine_checks(), args, out)
 }
 
 /// Returns the exit code for findings, the most urgent first.
@@ -85,7 +90,22 @@ pub(crate) fn list(found: &[Finding]) -> String {
     found.iter().map(|finding| format!("{finding}\n")).collect()
 }
 
-fn report(mut found: Vec<Finding>, checks: usize, is_strict: bool, out: &mut Output) -> anyhow::Result<Exit> {
+/// Formats findings with their likely remedies, and names the flag for the others if there are any.
+fn list_likely(found: &[Finding]) -> String {
+    let mut shortened: Vec<Finding> = found.to_vec();
+    for finding in &mut shortened {
+        finding.remedy.truncate(finding.remedy.find('\n').unwrap_or(finding.remedy.len()));
+    }
+    let hint: &str = if shortened == found { "" } else { "add --all-remedies for the other remedies\n" };
+    list(&shortened) + hint
+}
+
+fn report(
+    mut found: Vec<Finding>,
+    checks: usize,
+    args: &DoctorArgs,
+    out: &mut Output,
+) -> anyhow::Result<Exit> {
     found.index_sort_by_key(|finding| (finding.severity, finding.is_advice()));
     for finding in &mut found {
         finding.remedy = advice::for_this_cluster(&finding.remedy);
@@ -96,12 +116,13 @@ fn report(mut found: Vec<Finding>, checks: usize, is_strict: bool, out: &mut Out
         more => format!(", {more} findings"),
     };
     let rows = found.iter().map(|finding| JsonFinding { finding, advice: finding.is_advice() });
+    let listed: String = if args.all_remedies { list(&found) } else { list_likely(&found) };
     match out.json {
         true => out.line(&serde_json::to_string(&Vec::from_iter(rows))?)?,
-        false => out.report(&format!("{}{checks} checks{findings}", list(&found)))?,
+        false => out.report(&format!("{listed}{checks} checks{findings}"))?,
     }
     out.flush()?;
-    found.retain(|finding| is_strict || !finding.is_advice());
+    found.retain(|finding| args.strict || !finding.is_advice());
     Ok(exit_of(&found))
 }
 
@@ -142,6 +163,18 @@ fn is_open(user: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flag_for_the_other_remedies_is_named_only_if_there_are_some() {
+        let found = |remedy: &str| {
+            let (cause, remedy) = ("it is down".to_owned(), remedy.to_owned());
+            [Finding { check: "node-down", severity: Severity::Warning, cause, remedy }]
+        };
+        let likely = "warning: it is down (node-down)\n  start it\n";
+        assert_eq!(list_likely(&found("start it")), likely);
+        let hint = "add --all-remedies for the other remedies\n";
+        assert_eq!(list_likely(&found("start it\nor replace it")), format!("{likely}{hint}"));
+    }
 
     #[test]
     fn default_user_without_password_is_recognised() {

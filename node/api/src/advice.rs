@@ -16,7 +16,7 @@ pub const NO_SECRET_WARNING: &str =
 pub const STILL_STARTING: &str = "this node is starting";
 /// The remedy for a node without a lease.
 pub const REGAIN_MAJORITY: &str = "start the voters that are down, and check the network between the nodes; \
-    if a majority of the voters is lost for good, see docs/loss-of-majority.md";
+    if a majority of the voters is lost for good, see docs/failures.md#loss-of-the-majority";
 /// The remedy for partitions without a live primary.
 pub const REGAIN_PRIMARIES: &str =
     "start the nodes that are down; if one is lost for good, see `caskctl partition give-up all`";
@@ -87,7 +87,8 @@ pub fn for_down_node(lost: &MemberStatus, status: &Status, nodes: &Nodes) -> Str
     let replace = |new: &str| format!("`caskctl plan replace {old} {new} --commit`");
     if let Some(spare) = spare_for(lost, status, nodes) {
         let command = replace(&argument(spare));
-        return format!("{restart}\nif it is lost for good, give its place to the new node: {command}");
+        // The operator has started that node for this purpose, so the replacement is the likely remedy.
+        return format!("if it is lost for good, give its place to the new node: {command}\n{restart}");
     }
     let start = start_in_place_of(lost, 0, status);
     let command = replace(&quoted(given_name(lost).unwrap_or(&lost.client_addr)));

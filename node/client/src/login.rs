@@ -40,7 +40,7 @@ pub struct LoginArgs {
     pub(crate) user: Option<String>,
     /// Password of the user [env: CASKADE_PASSWORD]. Your shell's history keeps a command line: prefer the
     /// variable, a profile, or --askpass.
-    #[arg(long, global = true, help_heading = CONNECTION, value_name = "PASSWORD")]
+    #[arg(long, global = true, help_heading = CONNECTION, value_name = "PASSWORD", hide_short_help = true)]
     pub(crate) pass: Option<String>,
     /// Command of the shell whose first line of output is the password.
     #[arg(skip)]
@@ -53,12 +53,15 @@ pub struct LoginArgs {
     pub(crate) tls: bool,
     /// File with the CA that signed the node's certificate [default: the CAs that the system trusts].
     #[arg(long = "cacert", global = true, help_heading = CONNECTION, value_name = "FILE")]
+    #[arg(hide_short_help = true)]
     pub(crate) tls_ca: Option<PathBuf>,
     /// File with a client certificate to present to the node.
     #[arg(long = "cert", global = true, help_heading = CONNECTION, value_name = "FILE")]
+    #[arg(hide_short_help = true)]
     pub(crate) tls_cert: Option<PathBuf>,
     /// File with the private key of --cert.
     #[arg(long = "key", global = true, help_heading = CONNECTION, value_name = "FILE")]
+    #[arg(hide_short_help = true)]
     pub(crate) tls_key: Option<PathBuf>,
     /// Number of the database; also the path of a URL, as in redis://db1:7900/1 [default: 0].
     #[arg(long, global = true, help_heading = CONNECTION, value_name = "NUMBER")]

@@ -137,6 +137,7 @@ pub struct TargetArgs {
     profile: Option<String>,
     /// The same as --db, before the command.
     #[arg(short = 'n', help_heading = CONNECTION, value_name = "NUMBER", conflicts_with = "db")]
+    #[arg(hide_short_help = true)]
     db_number: Option<u16>,
     #[command(flatten)]
     login: LoginArgs,

@@ -115,7 +115,11 @@ fn printed_advice_leads_from_a_dead_node_to_a_whole_cluster_of_the_former_size()
         let ring = reader.types(&format!("casktop --addr {} --once --screen ring", reader.addr)).await?;
         ensure!(ring.stdout.contains("512 with a copy away, 512 with a stand-in ─"), "{ring:?}");
 
-        let doctor = reader.asks("doctor").await?.stdout;
+        let likely = reader.asks("doctor").await?.stdout;
+        ensure!(likely.contains("start it again") && likely.contains("add --all-remedies"), "{likely}");
+        ensure!(!likely.contains("`caskd") && !likely.contains("plan replace"), "{likely}");
+        ensure!(reader.asks("doctor --json").await?.stdout.contains("plan replace"));
+        let doctor = reader.asks("doctor --all-remedies").await?.stdout;
         reader.types(&advised(&doctor, "node rebuild")?).await?.success()?;
         let waited = reader.asks("wait healthy").await?;
         ensure!(waited.code == Some(1) && waited.stdout.contains("start it again"), "{waited:?}");
@@ -167,7 +171,7 @@ fn founder_without_its_directory_ends_and_the_doctor_names_its_way_back() {
         let folder = tempfile::tempdir()?;
         let reader = Reader { folder: folder.path(), addr: cluster.node(1)?.addr() };
         eventually("the doctor names the way back", SOON, async || {
-            let found = reader.asks("doctor").await?.stdout;
+            let found = reader.asks("doctor --all-remedies").await?.stdout;
             ensure!(found.contains("an empty data directory and --bootstrap"), "{found}");
             Ok(())
         })

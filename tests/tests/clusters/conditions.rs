@@ -90,7 +90,7 @@ fn node_is_shown_as_drained_as_down_and_without_a_majority_as_silent() {
         wait_shown(cluster, 2, "down", "down").await?;
         ensure_idle(cluster, NAMES[2]).await?;
         eventually("the doctor names the command that makes the copies", SOON, async || {
-            let found = ctl(cluster, &["doctor"]).await?.stdout;
+            let found = ctl(cluster, &["doctor", "--all-remedies"]).await?.stdout;
             let command =
                 format!("`caskctl --addr {} node rebuild ash.shop.example`", cluster.node(0)?.addr());
             ensure!(found.contains(&command), "{found}");
@@ -142,7 +142,7 @@ fn single_node_ends_hopeless_waits_and_forgets_what_is_over() {
         wait_for_log("too few nodes", SOON, || patient.output()).await?;
         cluster.add_node().await?;
         ensure!(patient.wait(LIMIT).await?.success(), "{}", patient.output());
-        ensure!(patient.output().contains("whole: 2 copies of every key"), "{}", patient.output());
+        ensure!(patient.output().contains("healthy: 2 copies of every key"), "{}", patient.output());
         Ok(())
     });
 }

@@ -242,7 +242,7 @@ async fn check_advised_commands(file: &str) -> Result<()> {
         command.args(["--from", file]).args(words.split(' '));
         run(command).await
     };
-    let report = ask("doctor").await?.stdout;
+    let report = ask("doctor --all-remedies").await?.stdout;
     for words in report.split('`').filter_map(|command| command.strip_prefix("caskctl ")) {
         let is_placeholder = |word: &str| word.bytes().all(|byte| byte.is_ascii_uppercase());
         // An id has six characters, which may all be capitals.

@@ -68,7 +68,7 @@ fn nodes_are_listed_by_name_and_a_replacement_gets_the_shared_settings() {
             .await?;
         }
         cluster.node_mut(2)?.kill9()?;
-        shows(cluster, &["doctor"], " --redirect=proxy").await
+        shows(cluster, &["doctor", "--all-remedies"], " --redirect=proxy").await
     });
 }
 

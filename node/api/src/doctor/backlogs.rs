@@ -1,6 +1,6 @@
 //! The checks of the background jobs, one for each. A node of an older release reports no backlog.
 
-use super::{Examined, Finding, Severity};
+use super::{About, Examined, Finding, Severity};
 use crate::NodeRow;
 use crate::backlog::{Job, Reading};
 use crate::text::seconds;
@@ -31,13 +31,24 @@ pub(super) fn jobs_behind(of: &Examined) -> Vec<Finding> {
     found
 }
 
+/// Describes the check of a job.
+pub(super) fn about(job: Job) -> About {
+    let (effect, remedy): (&str, &str) = meaning_and_remedy(job);
+    About {
+        name: job.check(),
+        severity: Severity::Warning,
+        meaning: format!("A node {effect}.").into(),
+        remedy,
+    }
+}
+
 /// Returns the causes that need no backlog. They also show merges that a setting has switched off.
 fn bloated_stores(of: &Examined) -> Vec<String> {
     let is_bloated = |row: &&NodeRow| {
         row.disk_bytes
             > row.stored_live_bytes().saturating_mul(BYTES_PER_LIVE).saturating_add(DEAD_BYTES_FREE)
     };
-    let what = "stores many more dead records than live ones: its merges are behind";
+    let what = "stores many more dead records than live ones: its compaction is behind";
     of.up().filter(is_bloated).map(|row| format!("node {} {what}", row.label())).collect()
 }
 
@@ -92,16 +103,17 @@ fn meaning_and_remedy(job: Job) -> (&'static str, &'static str) {
             "check its load and its network to the other nodes, or raise repair_interval_ms",
         ),
         Job::Merges => (
-            "merges its data files late, so dead records take disk space",
+            "compacts its data files late, so dead records take disk space",
             "widen merge_window, or raise merge_bytes_per_s and background_bytes_per_s",
         ),
         Job::Hints => (
             "lacks hint files, so its next start is slow",
-            "check its free disk space, and raise merge_bytes_per_s: hint files are written between merges",
+            "check its free disk space, and raise merge_bytes_per_s: hint files are written between \
+             compactions",
         ),
         Job::History => (
             "keeps history beyond history_keep_s or history_bytes",
-            "check its disk, and raise merge_bytes_per_s: the history is trimmed between merges",
+            "check its disk, and raise merge_bytes_per_s: the history is trimmed between compactions",
         ),
         Job::Sweep => (
             "frees the pages of removed collections late, so they take memory and disk space",

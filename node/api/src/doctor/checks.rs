@@ -38,108 +38,185 @@ const USED_PERCENT: u64 = 90;
 
 /// All checks.
 pub(super) const CHECKS: &[Check<Examined>] = checks! {
+    /// Some partitions have no live primary, so requests for their keys fail.
     "keys-unavailable" Error unavailable: REGAIN_PRIMARIES;
+    /// The voters have elected no coordinator, so no failover is possible.
     "no-coordinator" Error no_coordinator:
-        "start the voters that are down; if they are lost for good, see docs/loss-of-majority.md";
+        "start the voters that are down; if they are lost for good, see \
+         docs/failures.md#loss-of-the-majority";
+    /// The asked node has no lease from the coordinator, and serves none of its partitions.
     "no-lease" Error no_lease: REGAIN_MAJORITY;
+    /// A node has reached `disk_minimum`, and rejects writes that add data. Reads and deletes continue.
     "disk-minimum" Error disk_minimum: FREE_SPACE;
+    /// A node uses three quarters of its memory limit or more, and rejects writes that add data.
     "memory-full" Error memory_full: FREE_MEMORY;
-    "database-full" Error database_full;
+    /// A database has reached its limit, and rejects writes that add data.
+    "database-full" Error database_full =>
+        "delete keys, or raise the limit with `caskctl database limit`; start or replace nodes that are \
+         down";
+    /// A sync or read of a node has taken longer than `disk_timeout_ms`.
     "disk-overdue" Error disk_overdue:
         "check the device and the kernel's log; the node returns by itself when its disk is quick again";
+    /// A node serves partitions from a damaged store, so some keys fail with `DAMAGED`.
     "damaged-partitions" Error damaged_partitions: REGAIN_RECORDS;
+    /// A node has damaged records that no other copy restores.
     "damaged-records" Error damaged_records: REGAIN_RECORDS;
+    /// The nodes have different values of `max_value_bytes`.
     "value-limits-differ" Error value_limits_differ:
         "set max_value_bytes to the same value on all nodes: a copy rejects what is above its own limit";
+    /// After a takeover, a node follows another generation of the cluster than the asked node.
     "two-generations" Error other_generation:
-        "see docs/loss-of-majority.md: the nodes that do not belong to this generation return when they \
-         restart";
+        "restart the nodes that do not belong to this generation, so that they return; see \
+         docs/failures.md#loss-of-the-majority";
 
+    /// A node has rolled transactions back. The finding names their keys.
     "transactions-rolled-back" Warning rolled_back:
         "check these keys, and write them again if necessary; this finding ends after a day, or when the \
          node restarts";
-    "writes-refused" Error writes_refused;
-    "node-down" Warning node_down;
+    /// Writes fail with `NOREPLICAS`, because too few nodes or machines are up for `min_replicas_to_write`.
+    "writes-refused" Error writes_refused =>
+        "start the nodes that are down, add a witness (weight = 0) on another machine, or lower \
+         min_replicas_to_write";
+    /// The cluster has declared a node down.
+    "node-down" Warning node_down =>
+        "start the node again; if its disk or its machine is lost, `caskctl doctor --all-remedies` prints \
+         the commands that replace it";
+    /// A node counts as up, but its reports no longer reach the asked node.
     "node-silent" Warning node_silent: "check its machine and its network to the other nodes";
-    "node-unreachable" Warning node_unreachable;
+    /// A node counts as up, but does not answer the machine on which you run the doctor.
+    "node-unreachable" Warning node_unreachable =>
+        "check that its process runs, that you can reach its client port, and that it accepts your login; \
+         set advertise_clients if its address is wrong";
+    /// A node follows an old state of the cluster.
     "node-behind" Warning node_behind:
         "check its load and its disk: it follows the cluster's changes too slowly";
-    "under-replicated" Warning under_replicated;
-    "too-few-nodes" Warning too_few_nodes;
-    "one-voter" Warning one_voter;
+    /// Some partitions have fewer complete copies than they should have.
+    "under-replicated" Warning under_replicated =>
+        "start or replace the nodes that are down, and wait for the copies: `caskctl tasks` shows them";
+    /// The cluster has fewer data nodes than each key should have copies.
+    "too-few-nodes" Warning too_few_nodes =>
+        "start another node, or accept fewer copies with `caskctl plan replicas`";
+    /// The cluster has two nodes, and only one of them votes. If the voter fails, the other node does not
+    /// serve.
+    "one-voter" Warning one_voter => "add a third node; a witness (weight = 0) is enough";
+    /// The cluster has several zones, but some partitions have all their copies in one zone.
     "one-zone" Warning one_zone:
         "add nodes in other zones, or correct the zones; see `caskctl plan zone --help`";
+    /// A node holds far more copies than its share, or two copies of a partition share a machine.
     "unbalanced" Warning unbalanced: "run `caskctl plan rebalance --commit`";
-    "drained" Warning drained;
+    /// A node is drained, so it is primary of no partition.
+    "drained" Warning drained => "run `caskctl node undrain` for that node when the maintenance is over";
+    /// A new node has no data, because automatic rebalancing is off.
     "waiting-for-data" Warning waiting: "run `caskctl plan rebalance --commit` to give it data";
+    /// A plan that moves copies is paused.
     "plan-paused" Warning plan_paused:
         "continue it with `caskctl plan resume`, or end it with `caskctl plan abort`";
+    /// `CLIENT PAUSE` holds the commands of clients.
     "clients-paused" Warning clients_paused: "wait for its end, or run `caskctl call client unpause`";
+    /// The nodes run different versions of Caskade.
     "versions-differ" Warning versions_differ:
         "finish the upgrade: restart the other nodes with the newest version";
+    /// The clock of a node differs from cluster time.
     "clock-wrong" Warning clock_wrong: SET_CLOCK;
 
+    /// A node has crashed several times within a short time.
     "crash-loop" Warning crash_loop:
         "read the end of its log before each start, and the kernel's log for a kill for lack of memory";
+    /// A node approaches the share of its memory limit at which it rejects writes.
     "memory-near-limit" Warning memory_near_limit: FREE_MEMORY;
+    /// New copies wait, because they would take the disk space or memory that clients need.
     "copies-without-room" Warning copies_without_room: MAKE_ROOM;
+    /// If one node were lost, the other nodes would lack the disk space or memory for its copies.
     "rebuild-would-not-fit" Warning rebuild_would_not_fit: MAKE_ROOM;
+    /// A node has less free disk space than `disk_low`.
     "disk-low" Warning disk_low: FREE_SPACE;
+    /// A node has recently waited several seconds for a sync or read.
     "disk-slow" Warning disk_slow: "look for other programs that use the disk, and check the device";
+    /// At its present rate, a node reaches `disk_minimum` within days.
     "disk-full-soon" Warning disk_full_soon: "enlarge the file system or add a node";
 
+    /// Most transactions span several partitions, although all data would fit one node.
     "faster-together" Warning faster_together:
         "keep the busy database together, which saves most of their work; see `caskctl database together \
          --help`";
-    "database-near-limit" Warning database_near_limit;
+    /// A database that evicts no keys has nearly reached its limit.
+    "database-near-limit" Warning database_near_limit =>
+        "delete keys, or raise the limit with `caskctl database limit`";
+    /// Evicted keys fill `history_bytes`, which can shorten the history of all databases.
     "cache-shortens-history" Warning cache_shortens_history:
-        "raise history_bytes, or move the cache to a cluster of its own; see docs/caches.md";
+        "raise history_bytes, or move the cache to a cluster of its own; see docs/data.md#caches";
+    /// A database evicts so many keys that an incremental backup may copy all databases again.
     "cache-enlarges-backups" Warning cache_enlarges_backups:
-        "leave room for full backups, or move the cache to a cluster of its own; see docs/caches.md";
+        "leave room for full backups, or move the cache to a cluster of its own; see docs/data.md#caches";
 
+    /// The nodes have different values of `sync`.
     "sync-differs" Warning sync_differs:
         "set sync to the same value on all nodes: the weakest one decides what a power failure takes";
+    /// Each key has only one copy, and a node acknowledges writes before they are on its disk.
     "weak-sync-of-one-copy" Warning weak_sync: "set sync to always, or keep two copies";
+    /// The nodes have different values of `index`.
     "index-differs" Warning index_differs:
         "set index to ordered on all nodes, or CASK.RANGE and CASK.PREFIX fail";
+    /// The nodes have different values of `request_timeout_ms`.
     "timeouts-differ" Warning timeouts_differ: "set request_timeout_ms to the same value on all nodes";
+    /// The nodes differ in a setting that shapes their replies, such as `redirect` or `databases`.
     "settings-differ" Warning settings_differ:
         "restart the nodes that differ with one value: the replies to a client depend on its node";
+    /// A connected library may take a node with `redirect = proxy` for Redis Cluster, and reject commands.
     "clients-need-standalone" Warning clients_need_standalone:
         "restart the nodes with --redirect standalone, or with --redirect cluster if these clients run in \
-         cluster mode; see docs/clients.md";
+         cluster mode; see docs/clients.md#which-setting-a-client-needs";
 
+    /// A node has nearly as many client connections as it accepts.
     "clients-near-limit" Warning clients_near_limit:
         "raise max_clients, or find the clients that keep connections (CLIENT LIST)";
+    /// A node accepts fewer clients than `max_clients`, because it may open too few files.
     "few-open-files" Warning few_open_files:
         "let the process open more files (LimitNOFILE of systemd, ulimit -n)";
+    /// Requests and replies take nearly all the memory that a node allows for them.
     "buffers-near-limit" Warning buffers_near_limit: "raise memory_limit or client_buffer_bytes";
+    /// A node has recently rejected client connections.
     "clients-rejected" Warning clients_rejected: "see max_clients, memory_limit, protected_mode and the log";
+    /// A node has recently dropped lines of its log, because it could not write them.
     "log-lines-dropped" Warning log_lines_dropped: "check the disk of the log, or the program that reads it";
 
+    /// The TLS certificate of a node expires soon, or has expired.
     "certificate-ends" Warning certificate_ends:
         "replace the files of tls_cert and tls_key; the node uses new ones within seconds";
+    /// The last complete backup is more than a week old. A cluster without any backup has no such finding.
     "backup-old" Warning backup_old:
         "make a backup (see `caskctl backup create --help`), and find out why it no longer runs by itself";
+    /// Other machines can reach a peer port that no cluster secret protects.
     "no-secret" Warning no_secret:
         "stop all nodes, give them the same cluster_secret_file, and start them: a node with a secret cannot \
          join those without one";
-    "secret-round-open" Warning round_open;
+    /// You are changing the cluster secret, and the present round has not reached all nodes.
+    "secret-round-open" Warning round_open =>
+        "finish this round on all nodes before you begin the next one; see \
+         docs/security.md#change-the-cluster-secret";
+    /// You are changing the cluster secret, and all nodes have completed the present round.
     "secret-round-complete" Warning round_complete:
         "if the second secret is the new one, swap the two; if it is the old one, remove it; see \
-         docs/security.md";
+         docs/security.md#change-the-cluster-secret";
+    /// A node runs with `insecure`, so it may serve other machines without a secret or a password.
     "insecure" Warning insecure: "set a cluster secret and a password, then remove insecure";
+    /// A node serves clients on other machines without a password.
     "no-protection" Warning no_protection:
         "set a password, or protected_mode to true: other machines may read and change the data";
+    /// One node asks for no password, although another node does.
     "node-open" Warning node_open:
         "give all nodes the same requirepass or aclfile: every node serves all keys";
+    /// A node has recently rejected peers with another cluster secret.
     "foreign-peers" Warning foreign_peers:
         "look for nodes with another cluster secret; the log names their addresses";
+    /// A node has recently rejected messages from a node of another cluster.
     "other-cluster" Warning other_cluster:
         "stop that node, whose address the log names; the keys that clients have written there are not in \
          this cluster";
+    /// A node has recently delayed log-ins after wrong passwords.
     "guessed-passwords" Warning guessed_passwords:
         "find the clients with wrong passwords; the log names their addresses";
+    /// A node accepts `DEBUG SLEEP`.
     "debug-commands" Warning debug_commands:
         "set debug_commands to false: DEBUG SLEEP stops a connection for as long as a client wants";
 };

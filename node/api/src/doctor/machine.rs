@@ -1,7 +1,7 @@
 //! The checks of a machine that a node runs on, or is to run on.
 
 use super::Severity::{Error, Warning};
-use super::{Check, Finding, run};
+use super::{About, Check, Finding, run};
 use crate::DiskStatus;
 
 /// Memory mappings that a process must be allowed: a node maps up to 4096 data files, beside its memory.
@@ -56,22 +56,33 @@ pub struct PrivateFile {
 }
 
 pub(super) const CHECKS: &[Check<Machine>] = checks! {
+    /// Every user of the machine can read or write a private file, such as the cluster secret or a key.
     "file-readable" Error file_readable: "run `chmod 600` on it; if others may have read it, replace it";
+    /// The file system of the data directory has less free space than `disk_minimum`.
     "disk-minimum" Error disk_minimum: "delete files, or enlarge the file system: the node rejects writes";
 
+    /// The file system of the data directory has less free space than `disk_low`.
     "disk-low" Warning disk_low: "delete files, or enlarge the file system";
+    /// The data directory is in memory or in the writable layer of a container.
     "temporary-data" Warning temporary_data:
         "set data_dir to a disk or a volume, unless the data may be lost with the machine or the container";
+    /// The data directory is on a network file system.
     "remote-data" Warning remote_data:
         "set data_dir to a local disk: a node stops when its disk does not answer, and locks are unreliable";
+    /// The clock follows no time server.
     "clock-not-synchronized" Warning clock: "start a time service, such as chrony or systemd-timesyncd";
+    /// The process may open fewer files than `max_clients` and `max_open_files` need.
     "few-open-files" Warning few_open_files:
         "let the process open more files (LimitNOFILE of systemd, ulimit -n), or lower max_clients";
+    /// The kernel allows a process too few memory mappings for the data files.
     "few-mappings" Warning few_mappings: "run `sysctl -w vm.max_map_count=65530`, or set map_files to false";
+    /// The machine has almost no memory available.
     "memory-low" Warning memory_low: "stop other programs, or add memory: the kernel may end the node";
+    /// The machine has swap space, and the kernel swaps memory out early.
     "swap" Warning swap:
         "run `sysctl -w vm.swappiness=1`, or turn swap off: a node that waits for swapped memory can lose \
          its lease";
+    /// Transparent huge pages are on for all memory.
     "huge-pages" Warning huge_pages:
         "run `echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`: the node takes less memory then";
 };
@@ -79,6 +90,11 @@ pub(super) const CHECKS: &[Check<Machine>] = checks! {
 /// Returns the number of checks of a machine.
 pub fn machine_checks() -> usize {
     CHECKS.len()
+}
+
+/// Describes the checks of a machine.
+pub fn about_machine() -> Vec<About> {
+    CHECKS.iter().map(|check| check.about.clone()).collect()
 }
 
 /// Runs all checks of a machine. Returns what they found, the most urgent first.
@@ -216,6 +232,6 @@ mod tests {
             let found: Vec<&str> = examine_machine(&machine).iter().map(|finding| finding.check).collect();
             assert_eq!(found, [name]);
         }
-        assert!(planted.iter().map(|(name, _)| *name).eq(CHECKS.iter().map(|check| check.name)));
+        assert!(planted.iter().map(|(name, _)| *name).eq(CHECKS.iter().map(|check| check.about.name)));
     }
 }

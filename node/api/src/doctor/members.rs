@@ -113,7 +113,7 @@ pub(super) fn one_voter(of: &Examined) -> Vec<Advised> {
             .to_owned(),
         remedy: format!(
             "add a third node, so that the cluster survives the loss of any one; a witness with room for \
-             the writes of an absence is enough\n{}",
+             the writes of an absence is enough; {}",
             advice::start_further_node(" --weight 0", &of.status)
         ),
     }]

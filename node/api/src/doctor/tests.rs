@@ -240,7 +240,7 @@ fn each_check_finds_the_fault_planted_for_it_and_no_other() {
         assert_eq!(found, [*name]);
     }
     let planted: Vec<&str> = PLANTED.iter().map(|(name, _)| *name).collect();
-    let all: Vec<&str> = checks::CHECKS.iter().map(|check| check.name).collect();
+    let all: Vec<&str> = checks::CHECKS.iter().map(|check| check.about.name).collect();
     assert_eq!(planted, all);
 }
 
@@ -266,8 +266,8 @@ fn newer_check_changes_the_exit_code_only_for_a_present_harm() {
         ("copies-without-room", "keys lack a copy"),
     ];
     let counts = OF_RELEASE_0_3.split(' ').chain(harms.map(|(name, _harm)| name));
-    let of_cluster = checks::CHECKS.iter().map(|check| check.name);
-    let all = of_cluster.chain(machine::CHECKS.iter().map(|check| check.name));
+    let of_cluster = checks::CHECKS.iter().map(|check| check.about.name);
+    let all = of_cluster.chain(machine::CHECKS.iter().map(|check| check.about.name));
     let found = all.filter(|name| !ADVICE.contains(name));
     assert_eq!(std::collections::BTreeSet::from_iter(found), counts.collect());
 }

@@ -57,7 +57,7 @@ fn pair_refuses_writes_while_one_node_is_down_until_a_witness_joins() {
         cluster.wait_member_state(&second, "down", SOON).await?;
         ensure_writes_are_refused(cluster.node(0)?).await?;
         written.check(cluster).await?;
-        let found = caskctl(cluster, &["doctor"]).await?.stdout;
+        let found = caskctl(cluster, &["doctor", "--all-remedies"]).await?.stdout;
         ensure!(found.contains("NOREPLICAS") && names_remedies(&found), "{found}");
 
         let witness = cluster.add_node_with(&[("--weight", "0")]).await?;
