@@ -153,7 +153,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: late, work: merges}
             exp_annotations:
-              summary: late merges its data files late
+              summary: late compacts its data files late
               action: Widen merge_window, or raise merge_bytes_per_s and background_bytes_per_s.
   - name: hints fires beyond its limit, and neither within it nor without one
     interval: 1m

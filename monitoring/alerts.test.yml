@@ -41,7 +41,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: No node knows a coordinator, so no failover is possible
-              action: Start the voters that are down (`caskctl status`); docs/loss-of-majority.md if they are lost.
+              action: Start the voters that are down (`caskctl status`); if they are lost for good, see docs/failures.md#loss-of-the-majority.
   - name: a standby fires if it falls behind or its process ends, and a current one does not
     interval: 1m
     input_series:
@@ -165,4 +165,4 @@ tests:
           - exp_labels: {severity: critical, cluster_id: b}
             exp_annotations:
               summary: No node knows a coordinator, so no failover is possible
-              action: Start the voters that are down (`caskctl status`); docs/loss-of-majority.md if they are lost.
+              action: Start the voters that are down (`caskctl status`); if they are lost for good, see docs/failures.md#loss-of-the-majority.

@@ -1,4 +1,5 @@
 # Alert rules for Prometheus. Run their tests with: promtool test rules monitoring/alerts*.test.yml
+# docs/checks.md#alerts is generated from this file.
 # Rules about a whole cluster join caskade_cluster_info, so that no other cluster hides it. Their `or` keeps nodes of
 # release 0.3.0 and older, which lack that metric.
 groups:
@@ -24,7 +25,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node knows a coordinator, so no failover is possible
-          action: Start the voters that are down (`caskctl status`); docs/loss-of-majority.md if they are lost.
+          action: Start the voters that are down (`caskctl status`); if they are lost for good, see docs/failures.md#loss-of-the-majority.
       - alert: CaskadeNoLease
         expr: caskade_lease_held == 0
         for: 1m
@@ -169,7 +170,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its log"
           action: Check the disk or the reader of the log. The node itself is not affected.
-      # One rule for each background job of docs/monitoring.md. The node sets the limit of each age.
+      # One rule for each background job of docs/monitoring.md#background-jobs. The node sets the limit of each age.
       - alert: CaskadeExpiryBehind
         expr: caskade_backlog_age_seconds{work="expiry"} > caskade_backlog_age_limit_seconds
         for: 2m
@@ -231,7 +232,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} merges its data files late"
+          summary: "{{ $labels.instance }} compacts its data files late"
           action: Widen merge_window, or raise merge_bytes_per_s and background_bytes_per_s.
       - alert: CaskadeHintsBehind
         expr: caskade_backlog_age_seconds{work="hints"} > caskade_backlog_age_limit_seconds

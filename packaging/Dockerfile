@@ -19,13 +19,13 @@ RUN useradd --uid 10001 --user-group --no-create-home --home-dir /var/lib/caskad
 USER 10001:10001
 VOLUME /var/lib/caskade
 # Clients, nodes, HTTP. Other nodes and clients use the address at which they see the container, unless CASKADE_ADVERTISE
-# and CASKADE_ADVERTISE_CLIENTS name another one (docs/addresses.md).
+# and CASKADE_ADVERTISE_CLIENTS name another one (docs/kubernetes.md#docker-and-other-containers).
 EXPOSE 7900 7901 7908
 ENV CASKADE_DATA_DIR=/var/lib/caskade \
     CASKADE_LISTEN=0.0.0.0:7900 \
     CASKADE_PEER_LISTEN=0.0.0.0:7901 \
     CASKADE_HTTP_LISTEN=0.0.0.0:7908
-# Whether this node answers, not whether the cluster is whole: managers restart unhealthy containers, and one dead node must
+# Whether this node answers, not whether the cluster is healthy: managers restart unhealthy containers, and one dead node must
 # not restart the others. With TLS the HTTP port takes only TLS: replace the check then.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m \
     CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/7908 && printf 'GET /livez HTTP/1.0\\r\\n\\r\\n' >&3 && read -r _ code _ <&3 && [ \"$code\" = 200 ]"]

@@ -18,7 +18,7 @@ x-node: &node
 
 x-environment: &environment
   CASKADE_BOOTSTRAP: node1:7901,node2:7901,node3:7901
-  # A cluster is founded only if all three answer and are empty, so a node that has lost its volume founds none.
+  # A cluster is created only if all three answer and are empty, so a node that has lost its volume creates none.
   CASKADE_BOOTSTRAP_EXPECT: "3"
   CASKADE_CLUSTER_SECRET_FILE: /run/caskade/secret
   # Clients of other containers need no password here. The ports below are published on loopback only.

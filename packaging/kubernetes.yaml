@@ -123,10 +123,11 @@ spec:
             - {name: CASKADE_ADVERTISE, value: $(POD_NAME).caskade-nodes.$(NAMESPACE).svc}
             - name: CASKADE_BOOTSTRAP
               value: caskade-0.caskade-nodes:7901,caskade-1.caskade-nodes:7901,caskade-2.caskade-nodes:7901
-            # A cluster is founded only if all of these answer and are empty, so a pod that has lost its volume founds none.
+            # A cluster is created only if all of these answer and are empty, so a pod that has lost its volume creates none.
             - {name: CASKADE_BOOTSTRAP_EXPECT, value: "3"}
             - {name: CASKADE_CLUSTER_SECRET_FILE, value: /run/caskade/secret}
-            # With standalone, clients see a single Redis server. Cluster clients need "cluster" instead (docs/clients.md).
+            # With standalone, clients see a single Redis server. Cluster clients need "cluster" instead
+            # (docs/clients.md#which-setting-a-client-needs).
             - {name: CASKADE_REDIRECT, value: standalone}
             - name: CASKADE_REQUIREPASS
               valueFrom: {secretKeyRef: {name: "caskade", key: "password"}}

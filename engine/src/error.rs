@@ -222,12 +222,13 @@ pub enum ScanError {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MergeError {
     /// The merge was stopped on request.
-    #[error("the merge was stopped; the files it had not completed are unchanged")]
+    #[error("the compaction was stopped; the files it had not completed are unchanged")]
     Stopped,
     /// The file system has no room for the live records of the files.
     #[error(
-        "a merge needs {needed} bytes of free space and {free} are free; no data was lost; free some space \
-         on this file system, or delete keys: files without live records are removed without any free space"
+        "a compaction needs {needed} bytes of free space and {free} are free; no data was lost; free some \
+         space on this file system, or delete keys: files without live records are removed without any free \
+         space"
     )]
     NoRoom {
         /// Bytes that the smallest due merge needs.
@@ -237,8 +238,8 @@ pub enum MergeError {
     },
     /// The output of a merge could not be read back.
     #[error(
-        "{}: the output of a merge cannot be read back; the files it was copied from are kept; check the \
-         disk",
+        "{}: the output of a compaction cannot be read back; the files it was copied from are kept; check \
+         the disk",
         path.display()
     )]
     Unverified {
@@ -246,15 +247,15 @@ pub enum MergeError {
         path: PathBuf,
     },
     /// A merge did not copy a live record: a fault of the engine, found before anything was removed.
-    #[error("{}: a merge missed a live record; the file is kept; please report this", path.display())]
+    #[error("{}: a compaction missed a live record; the file is kept; please report this", path.display())]
     StillLive {
         /// The file that was to be removed.
         path: PathBuf,
     },
     /// Too many merged files could not be removed.
     #[error(
-        "{files} merged data files cannot be removed; no data was lost, but no space is freed; let this user \
-         remove files there, then merge again"
+        "{files} compacted data files cannot be removed; no data was lost, but no space is freed; let this \
+         user remove files there, then compact again"
     )]
     NotRemoved {
         /// Number of such files.
@@ -314,7 +315,7 @@ pub enum SnapshotError {
         path: PathBuf,
     },
     /// The snapshot is incomplete or damaged.
-    #[error("the snapshot {} is not whole: {reason}; take another one", path.display())]
+    #[error("the snapshot {} is not intact: {reason}; take another one", path.display())]
     NotWhole {
         /// The directory.
         path: PathBuf,

@@ -16,8 +16,8 @@ const COUNTERPARTS: [(&str, &str); 8] = [
     ("--logfile --loglevel", "use --log-file and --log-level"),
     ("--cluster-enabled", "use --redirect cluster; without it, clients see a single server"),
 ];
-const FOR_FILE: &str = "give a file of settings with --config; it is TOML, and docs/coming-from-redis.md \
-                        translates redis.conf";
+const FOR_FILE: &str = "give a file of settings with --config; it is TOML, and \
+                        docs/migrate.md#translate-redisconf translates redis.conf";
 
 /// Returns the error of a command line, with the counterpart if it rejects an argument of Redis.
 pub(crate) fn with_counterpart(mut error: clap::Error) -> clap::Error {

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values, and values.schema.json checks them.
+# docs/kubernetes.md#values explains these values, and values.schema.json checks them.
 
 # Name of the StatefulSet and of the clients' service. Empty: RELEASE-caskade, or RELEASE if that contains "caskade".
 fullnameOverride: ""

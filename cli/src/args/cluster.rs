@@ -74,7 +74,7 @@ impl ClusterCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum WholeCommand {
-    /// Continue without voters that are lost for good: the node at --addr founds a new generation of the
+    /// Continue without voters that are lost for good: the node at --addr creates a new generation of the
     /// cluster. Also ends a fork of the topology log in which no branch serves. Prints the consequences and
     /// the data at risk; executes only with --yes.
     #[command(after_help = examples!(
@@ -90,7 +90,7 @@ pub(crate) enum WholeCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PartitionCommand {
-    /// Give up the data of partitions whose last complete copy is lost for good or damaged. Prints the
+    /// Accept the data loss of partitions whose last complete copy is lost for good or damaged. Prints the
     /// loss and the words that confirm it; without these words it changes nothing. Rejects partitions whose
     /// last complete copy can serve.
     #[command(after_help = examples!(

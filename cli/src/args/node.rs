@@ -36,8 +36,8 @@ pub(crate) enum NodeCommand {
         /// The node: its name, its address HOST:PORT, its id, or the end of that.
         node: String,
     },
-    /// Rewrite the data files of a node without their dead records, and apply its setting `compression`.
-    /// Nodes also do this by themselves.
+    /// Compact the data files of a node: rewrite them without their dead records, and apply its setting
+    /// `compression`. Nodes also do this by themselves.
     #[command(after_help = examples!("node merge db3", "node merge db3 --now --wait"))]
     Merge(WorkArgs),
     /// Verify the checksums of a node's data files, and restore damaged records. Nodes also do this by

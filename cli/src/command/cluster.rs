@@ -209,7 +209,8 @@ fn disk(disk: &DiskStatus) -> String {
     row(
         "disk",
         format!(
-            "{free}, marks {low} (low) and {minimum} (minimum){days}; data files {store}, live records {live}"
+            "{free}, thresholds {low} (low) and {minimum} (minimum){days}; data files {store}, live records \
+             {live}"
         ),
     )
 }

@@ -110,7 +110,7 @@ pub(super) fn about_move(databases: &Databases) -> Option<(String, String)> {
             format!("database {database} is being copied into database {spare}"),
             format!(
                 "if no caskctl does that, `caskctl database {other} {database} --move` begins again, and \
-                 `{present} {database} --move` gives up"
+                 `{present} {database} --move` cancels it"
             ),
         ),
     })

@@ -55,7 +55,7 @@ fn print(health: &Health, remedy: Option<&str>, out: &mut Output) -> anyhow::Res
         out.line(&json.to_string())?;
         return Ok(out.flush()?);
     }
-    out.report(&format!("{}: {}", health.condition.word(), health.text))?;
+    out.report(&format!("{}: {}", health.condition.label(), health.text))?;
     let steps = remedy.map(advice::indented);
     if let Some(steps) = steps.as_ref().filter(|_| out.is_terminal) {
         out.line(steps)?;

@@ -31,9 +31,9 @@ pub(crate) async fn run(addr: &Addr, command: &NodeCommand, out: &mut Output) ->
             }
         }
         NodeCommand::Undrain { node } => drop(accept(addr, "CASK.UNDRAIN", node, out).await?),
-        NodeCommand::Merge(args) => work(addr, "merge", args, out).await?,
-        NodeCommand::Scrub(args) => work(addr, "scrub", args, out).await?,
-        NodeCommand::Repair(args) => work(addr, "repair", args, out).await?,
+        NodeCommand::Merge(args) => work(addr, "merge", "compaction", args, out).await?,
+        NodeCommand::Scrub(args) => work(addr, "scrub", "scrub", args, out).await?,
+        NodeCommand::Repair(args) => work(addr, "repair", "repair", args, out).await?,
     }
     Ok(Exit::Done)
 }
@@ -104,8 +104,9 @@ async fn drained(addr: &Addr, node: &str) -> Result<Present, ClientError> {
     Ok(Present { holds: left == 0, text, left, remedy, is_stuck, ..Present::default() })
 }
 
-/// Asks a node about background work, and begins it with `--now`.
-async fn work(addr: &Addr, kind: &str, args: &WorkArgs, out: &mut Output) -> anyhow::Result<()> {
+/// Asks a node about background work, and begins it with `--now`. Commands name the work by `kind`, and
+/// sentences by `noun`.
+async fn work(addr: &Addr, kind: &str, noun: &str, args: &WorkArgs, out: &mut Output) -> anyhow::Result<()> {
     if args.wait.wait && !args.now {
         bail!("--wait needs --now: without it nothing begins");
     }
@@ -120,8 +121,8 @@ async fn work(addr: &Addr, kind: &str, args: &WorkArgs, out: &mut Output) -> any
     let json = client.question(&begin).await?;
     let answer: WorkAnswer = client.read(&json)?;
     let text = match (answer.begun, answer.running) {
-        (true, _) => format!("the {kind} has begun; `caskctl tasks` shows it while it runs"),
-        (false, true) => format!("a {kind} is running already: {}", progress(kind, answer.task.as_ref())),
+        (true, _) => format!("the {noun} has begun; `caskctl tasks` shows it while it runs"),
+        (false, true) => format!("a {noun} is running already: {}", progress(noun, answer.task.as_ref())),
         (false, false) => {
             let name = &args.node;
             format!("{}.\nto begin it now: caskctl node {kind} {name} --now", answer.message)
@@ -136,7 +137,7 @@ async fn work(addr: &Addr, kind: &str, args: &WorkArgs, out: &mut Output) -> any
             if !answer.running {
                 return Ok(Present {
                     holds: true,
-                    text: format!("the {kind} has ended"),
+                    text: format!("the {noun} has ended"),
                     ..Present::default()
                 });
             }
@@ -145,23 +146,23 @@ async fn work(addr: &Addr, kind: &str, args: &WorkArgs, out: &mut Output) -> any
                 0 => task.bytes_total.saturating_sub(task.bytes_done),
                 total => total.saturating_sub(task.partitions_done).into(),
             });
-            Ok(Present { text: progress(kind, task), left, ..Present::default() })
+            Ok(Present { text: progress(noun, task), left, ..Present::default() })
         };
         waiting::with_progress(ended).await?;
     }
     Ok(())
 }
 
-fn progress(kind: &str, task: Option<&Task>) -> String {
+fn progress(noun: &str, task: Option<&Task>) -> String {
     match task {
         Some(task) if task.partitions_total > 0 => {
-            format!("{kind}: {} of {} partitions", task.partitions_done, task.partitions_total)
+            format!("{noun}: {} of {} partitions", task.partitions_done, task.partitions_total)
         }
         Some(task) => {
             let [done, total] = [task.bytes_done, task.bytes_total].map(|bytes| units::bytes(bytes as f64));
-            format!("{kind}: {done} of {total}")
+            format!("{noun}: {done} of {total}")
         }
-        None => format!("{kind}: about to begin or to end"),
+        None => format!("{noun}: about to begin or to end"),
     }
 }
 

@@ -63,7 +63,7 @@ fn text(partitions: &str, answer: &GiveUpAnswer, status: &Status) -> String {
         true => format!("done: {}", answer.message),
         false => format!(
             "nothing was changed. Start nodes that are down first, if they can be started:\nthe last \
-             copies on them are not used any more afterwards.\nTo give up what is listed: caskctl partition \
+             copies on them are not used any more afterwards.\nTo accept this data loss: caskctl partition \
              give-up {partitions} --confirm '{}'",
             answer.confirmation
         ),

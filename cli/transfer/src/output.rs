@@ -193,7 +193,7 @@ fn redrawn(frame: &str, columns: usize, rows: usize, paint: fn(&str) -> String) 
 
 /// Colours of states, as codes of the terminal.
 const COLOURS: [(&str, &[&str]); 3] = [
-    ("32", &["up", "ok", "whole", "serving", "yes"]),
+    ("32", &["up", "ok", "healthy", "serving", "yes"]),
     (
         "33",
         &["warning", "degraded", "moving", "low", "drained", "leaving", "waiting", "joining", "silent", "no"],

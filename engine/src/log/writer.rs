@@ -147,7 +147,7 @@ pub(crate) struct NotBegun {
 
 /// Returns the error for the case that no file slot is left.
 pub(crate) fn too_many_files(path: &std::path::Path) -> IoError {
-    let full = "the store has 65,535 data files, which is the limit; merge them, and raise max_file_size";
+    let full = "the store has 65,535 data files, which is the limit; compact them, and raise max_file_size";
     IoError::new("begin", path, io::Error::other(full))
 }
 

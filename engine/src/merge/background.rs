@@ -71,7 +71,7 @@ impl Background {
             && thread.join().is_err()
         {
             tracing::error!(
-                "the thread that merges panicked; the data is unchanged; reopen the store to merge again"
+                "the compaction thread panicked; the data is unchanged; reopen the store to compact again"
             );
         }
     }
@@ -115,7 +115,7 @@ fn run(core: &Core, signal: &Signal) {
                     && core.history.can_keep()
         };
         if let Err(error) = looked.and_then(|()| run_once(core, &merges)) {
-            tracing::warn!(%error, "hint files or merges are postponed");
+            tracing::warn!(%error, "hint files or compactions are postponed");
             skipped = (2 * skipped + 1).min(CHECKS_SKIPPED_MAX);
             skip = skipped;
         } else {

@@ -84,7 +84,7 @@ impl<'a> Dropped<'a> {
 
     fn note(&mut self, result: Result<(), IoError>) {
         if let Err(error) = result {
-            tracing::warn!(%error, "a merge cannot keep the records that it drops: the store \
+            tracing::warn!(%error, "a compaction cannot keep the records that it drops: the store \
                 removes the history and starts a new one; no present data is affected");
             self.keeps = false;
             self.discard();

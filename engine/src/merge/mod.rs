@@ -180,10 +180,10 @@ fn finish_status(core: &Core, result: &Result<Merged, MergeError>) {
         });
     }
     match result {
-        Ok(merged) => tracing::info!(?merged, "merged data files"),
-        Err(MergeError::Stopped) => tracing::info!("stopped a merge"),
-        Err(error) if error.is_no_space() => tracing::warn!(%error, "no room for a merge; no data lost"),
-        Err(error) => tracing::error!(%error, "a merge failed; no data was lost"),
+        Ok(merged) => tracing::info!(?merged, "compacted data files"),
+        Err(MergeError::Stopped) => tracing::info!("stopped a compaction"),
+        Err(error) if error.is_no_space() => tracing::warn!(%error, "no room for a compaction; no data lost"),
+        Err(error) => tracing::error!(%error, "a compaction failed; no data was lost"),
     }
 }
 

@@ -373,7 +373,8 @@ pub(crate) fn remove_files(core: &Core, ids: Vec<u64>, gone: impl FnOnce()) -> R
     match core.directory.remove_files(&eras.removed) {
         Ok(()) => eras.removed.clear(),
         Err(error) => {
-            tracing::warn!(%error, "cannot remove merged data files; the next merge or start retries");
+            tracing::warn!(%error, "cannot remove compacted data files; the next compaction or start \
+                                    retries");
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The limits on the size of databases, and their use (docs/caches.md).
+//! The limits on the size of databases, and their use (docs/data.md#caches).
 
 use std::fmt;
 use std::str::FromStr;

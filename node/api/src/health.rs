@@ -44,6 +44,14 @@ impl Condition {
             Self::Unavailable => "unavailable",
         }
     }
+
+    /// Returns its name for people. Probes match [`Condition::word`], so that one cannot change.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Whole => "healthy",
+            other => other.word(),
+        }
+    }
 }
 
 /// Health of a cluster.

@@ -152,7 +152,7 @@ fn expected_nodes(settings: &Settings, problems: &mut Vec<Problem>, warnings: &m
     } else if listed > 0 && expected > listed {
         warnings.push(format!(
             "bootstrap_expect is {expected}, but bootstrap names only {listed}: this node can join a \
-             cluster, and never founds one"
+             cluster, and never creates one"
         ));
     }
 }

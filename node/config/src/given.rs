@@ -117,7 +117,8 @@ fn is_directive_of_redis(line: &str) -> bool {
 /// Takes the keys of a settings file. Syntax errors become problems that name their lines; the keys that
 /// could be parsed are still checked.
 fn gather_file(given: &mut Given, path: &Path, text: &str) {
-    const REDIS_CONF_HINT: &str = "; if this is a redis.conf, docs/coming-from-redis.md translates it";
+    const REDIS_CONF_HINT: &str =
+        "; if this is a redis.conf, docs/migrate.md#translate-redisconf translates it";
     let line_of = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     let at = |offset: usize, key: &str| Source::File {
         path: path.to_owned(),

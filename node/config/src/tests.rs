@@ -105,7 +105,7 @@ fn file_of_redis_gets_one_pointer_to_its_translation() {
     for (text, pointers) in [("# Redis\r\nport 6379\r\nmaxmemory 1gb\r\n", 1), ("weight = = 1\n", 0)] {
         let file = file(text);
         let problems = texts(load_with(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err());
-        assert_eq!(problems.matches("coming-from-redis.md").count(), pointers, "{problems}");
+        assert_eq!(problems.matches("migrate.md#translate-redisconf").count(), pointers, "{problems}");
     }
 }
 

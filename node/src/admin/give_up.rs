@@ -53,14 +53,14 @@ impl Admin {
                  \"{given}\""
             ));
         }
-        tracing::warn!(partitions, confirmation = words, "an operator gives up last copies");
+        tracing::warn!(partitions, confirmation = words, "an operator accepts the loss of last copies");
         self.commit_losses(found.losses.clone()).await?;
-        let given_up = format!("{} given up", partitions_text(found.rows.len()));
+        let given_up = format!("data loss accepted for {}", partitions_text(found.rows.len()));
         let left = self.remove_damaged_records(&found.losses).await;
         if !left.is_empty() {
             return Err(format!(
                 "{given_up}, but damaged records may be left on node {}, and their keys then still fail; \
-                 look at its log, then give up again",
+                 look at its log, then repeat the command",
                 Vec::from_iter(left.iter().map(|node| state.name_of(*node).to_string())).join(", ")
             ));
         }
@@ -117,7 +117,7 @@ impl Admin {
         let (damages, places) = self.damages(state, named).await?;
         let losses = losses(state, named, &damages)?;
         if losses.is_empty() {
-            return Err("no partition is lost or damaged: there is nothing to give up".to_owned());
+            return Err("no partition is lost or damaged: there is no data loss to accept".to_owned());
         }
         // Apply the change as the coordinator will, so that the preview shows the result of the commit.
         let mut after = state.clone();
@@ -262,9 +262,8 @@ fn losses(
             _ if named.is_none() => continue,
             _ => {
                 return Err(format!(
-                    "partition {partition} is whole: node {} is up and has a complete copy of it. Nothing \
-                     was given up, and nothing needs to be; `all` names the partitions that are lost or \
-                     damaged",
+                    "partition {partition} is healthy: node {} is up and has a complete copy of it. Nothing \
+                     was changed; `all` names the partitions that are lost or damaged",
                     state.name_of(holder)
                 ));
             }
@@ -376,7 +375,7 @@ fn answer(state: &ClusterState, found: Found, words: String) -> GiveUpAnswer {
     GiveUpAnswer {
         done: false,
         message: format!(
-            "nothing was changed; CONFIRM {words} gives up what is listed. Start the nodes that are down \
+            "nothing was changed; CONFIRM {words} accepts this data loss. Start the nodes that are down \
              first if they can be started: what they hold is not used any more afterwards"
         ),
         confirmation: words,

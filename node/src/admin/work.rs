@@ -43,9 +43,9 @@ impl Admin {
         let stats = engine.stats();
         match kind {
             "merge" => format!(
-                "a merge rewrites all data files that have dead records: {} of {} bytes are dead. Without a \
-                 command, the node merges a file when {} % of it are dead. It also applies the setting \
-                 compression to all files",
+                "a compaction rewrites all data files that have dead records: {} of {} bytes are dead. \
+                 Without a command, the node compacts a file when {} % of it are dead. It also applies the \
+                 setting compression to all files",
                 stats.disk_bytes.saturating_sub(stats.stored_live_bytes()),
                 stats.disk_bytes,
                 engine.merge_trigger()
@@ -76,12 +76,12 @@ impl Admin {
             let merged = tokio::task::spawn_blocking(move || engine.merge()).await;
             match merged {
                 Ok(Ok(merged)) => {
-                    tracing::info!(files = merged.files, "the merge that an operator began is complete");
+                    tracing::info!(files = merged.files, "the compaction that an operator began is complete");
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "the merge that an operator began failed; no data was lost");
+                    tracing::warn!(%error, "the compaction that an operator began failed; no data was lost");
                 }
-                Err(error) => tracing::warn!(%error, "the merge that an operator began was cancelled"),
+                Err(error) => tracing::warn!(%error, "the compaction that an operator began was cancelled"),
             }
             drop(merging);
         });

@@ -78,7 +78,7 @@ pub(crate) fn envelope(state: &ClusterState, floor: u32, question: ControlReques
 /// Returns the reason why a message of another generation is rejected.
 pub(crate) fn refusal(mine: Generation, theirs: Generation, relation: Relation) -> String {
     let by = |generation: Generation| {
-        generation.by.map_or_else(String::new, |node| format!(", founded by {}", node.short()))
+        generation.by.map_or_else(String::new, |node| format!(", created by {}", node.short()))
     };
     let (older, newer) = match relation {
         Relation::Rival => {

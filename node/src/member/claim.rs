@@ -80,9 +80,9 @@ impl Claims {
         }
         Err(Refusal::Final(format!(
             "this node has an empty data directory, and the address of a member of cluster {cluster}, which \
-             runs. It founds no second cluster, and no data was changed. If the directory of that member \
+             runs. It creates no second cluster, and no data was changed. If the directory of that member \
              exists, give it as --data-dir. If it is lost, start this node with `{flags}`: it \
-             then takes the member's place. To found a separate cluster, choose another --peer-listen"
+             then takes the member's place. To create a separate cluster, choose another --peer-listen"
         )))
     }
 }

@@ -111,7 +111,7 @@ pub(crate) async fn find_cluster(
                 if peers.first() == Some(&Peer::Itself) && !silent.is_empty() && rounds % 20 == 1 {
                     tracing::warn!(
                         ?silent,
-                        "this node founds no cluster while bootstrap peers neither answer nor refuse the \
+                        "this node creates no cluster while bootstrap peers neither answer nor refuse the \
                          connection: they may have one; start them, or correct --bootstrap"
                     );
                 }
@@ -234,7 +234,7 @@ pub(crate) async fn check_cluster(
             {
                 tracing::warn!(
                     addr,
-                    "a node at the address of a member has founded another cluster, probably after the loss \
+                    "a node at the address of a member has created another cluster, probably after the loss \
                      of its disk; this node ignores it"
                 );
                 return Ok(None);
@@ -276,7 +276,7 @@ pub(super) fn is_second_cluster(
 /// Returns the cause and the remedy for a node whose bootstrap peer at `addr` is of the real cluster.
 pub(super) fn founded_by_mistake(addr: &str, real: ClusterId) -> String {
     format!(
-        "this node is of a second cluster, which was founded while the nodes of cluster {real} were down; \
+        "this node is of a second cluster, which was created while the nodes of cluster {real} were down; \
          one of them runs at {addr}. This node stops, and keeps its files with the writes that it has taken. \
          Move its data directory away and start it with `--bootstrap {addr}`: it then joins that cluster. To \
          keep both clusters, give this node another --peer-listen"

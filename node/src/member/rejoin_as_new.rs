@@ -51,7 +51,7 @@ pub(crate) fn move_aside(data_dir: &Path, bootstrap: &[String]) -> anyhow::Resul
     if bootstrap.is_empty() {
         bail!(
             "--join-afresh needs --bootstrap with the peer address of a node to join: without it this node \
-             would found a cluster of its own. Nothing was changed"
+             would create a cluster of its own. Nothing was changed"
         );
     }
     let aside = |part: &str, number: u32| data_dir.join(format!("{part}.removed-{number}"));

@@ -39,7 +39,7 @@ pub(crate) fn warn_of_ignored(node: &Node) {
             _ => "remove the setting",
         };
         tracing::warn!(
-            "{key} = {given} is ignored, because it applies only when a cluster is founded; this cluster \
+            "{key} = {given} is ignored, because it applies only when a cluster is created; this cluster \
                  has {kept}; {remedy}"
         );
     }

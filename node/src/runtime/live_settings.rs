@@ -102,7 +102,7 @@ impl Node {
             change_level(self.live.level.get(), &before, new);
             let engine = self.plane.engine();
             if let Err(problems) = engine.set_merge_options(&engine_options(new, self.host.supervisor())) {
-                tracing::error!(?problems, "the store rejects the settings of merges; the old ones stay");
+                tracing::error!(?problems, "the store rejects the settings of compaction; the old ones stay");
             }
             if before.merge_bytes_per_s != new.merge_bytes_per_s {
                 engine.budget().set_bytes_per_s(new.merge_bytes_per_s);

@@ -51,7 +51,7 @@ pub(crate) async fn report(node: &Node) -> ! {
     }
     loop {
         let Health { condition, text } = Health::of(&node.admin.status(), &node.admin.nodes(None));
-        notify(&[NotifyState::Status(&format!("{}: {text}", condition.word())), NotifyState::Watchdog]);
+        notify(&[NotifyState::Status(&format!("{}: {text}", condition.label())), NotifyState::Watchdog]);
         tokio::time::sleep(INTERVAL).await;
     }
 }

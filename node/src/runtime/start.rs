@@ -350,7 +350,7 @@ async fn join_cluster(
     store.claim(cluster_id, past)?;
     // The founder's store is empty.
     let founder = announcement(settings, (identity.node, identity.incarnation), addrs, StoreCondition::Whole);
-    tracing::info!(cluster = %cluster_id, "this node founds a cluster");
+    tracing::info!(cluster = %cluster_id, "this node creates a cluster");
     let (replication_factor, lease_ms) = (settings.replicas, settings.lease_ms);
     // The founder's version is the version in use from now on.
     let set = !settings.auto_rebalance;

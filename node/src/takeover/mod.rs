@@ -162,7 +162,7 @@ impl Takeovers {
         let lifecycle = self.lifecycle.clone();
         self.host.spawn(async move {
             tokio::time::sleep(ANSWER_PAUSE).await;
-            let reason = "this node took over: it restarts as the founder of a new generation";
+            let reason = "this node took over: it restarts as the first node of a new generation";
             lifecycle.refuse(Refusal::Restart(reason.to_owned()));
         });
         answer.done = true;
@@ -305,7 +305,8 @@ fn answer(
         |nodes: &[NodeId]| nodes.iter().map(|node| state.name_of(*node)).collect::<Vec<_>>().join(", ");
     let Prospect { served, served_by_others, waiting } = prospect;
     let mut message = format!(
-        "node {} founds generation {} of the cluster from its last state, of epoch {}. Given up: {}. ",
+        "node {} creates generation {} of the cluster from its last state, of epoch {}. Treated as lost: {}. \
+         ",
         state.name_of(own),
         state.generation.saturating_add(1),
         state.epoch,

@@ -93,10 +93,11 @@ spec:
             - {name: CASKADE_ADVERTISE, value: $(POD_NAME).{{ $name }}-nodes.$(NAMESPACE).svc}
             - name: CASKADE_BOOTSTRAP
               value: {{ include "caskade.founders" (list . ":7901") }}
-            # A cluster is founded only if all of these answer and are empty, so a pod that has lost its volume founds none.
+            # A cluster is created only if all of these answer and are empty, so a pod that has lost its volume creates none.
             - {name: CASKADE_BOOTSTRAP_EXPECT, value: "{{ min 3 .Values.nodes }}"}
             - {name: CASKADE_CLUSTER_SECRET_FILE, value: /run/caskade/secret}
-            # With standalone, clients see a single Redis server. Cluster clients need "cluster" instead (docs/clients.md).
+            # With standalone, clients see a single Redis server. Cluster clients need "cluster" instead
+            # (docs/clients.md#which-setting-a-client-needs).
             - {name: CASKADE_REDIRECT, value: {{ .Values.redirect }}}
             - name: CASKADE_REQUIREPASS
               valueFrom: {{ include "caskade.fromSecret" (list . "password") }}

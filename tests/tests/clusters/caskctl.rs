@@ -228,11 +228,11 @@ fn background_work_begins_by_command_and_the_log_of_its_node_names_it() {
     with_cluster(builder, LIMIT, async |cluster| {
         let ids = cluster.ids().await?;
         let node = &ids[1][ids[1].len() - 6..];
-        for kind in ["merge", "scrub", "repair"] {
+        for (kind, noun) in [("merge", "compaction"), ("scrub", "scrub"), ("repair", "repair")] {
             let asked = ctl(cluster, &["node", kind, node]).await?.success()?;
             ensure!(asked.contains(&format!("caskctl node {kind} {node} --now")), "{asked}");
             let done = ctl(cluster, &["node", kind, node, "--now", "--wait"]).await?;
-            ensure!(done.stderr.contains(&format!("the {kind} has ended")), "{done:?}");
+            ensure!(done.stderr.contains(&format!("the {noun} has ended")), "{done:?}");
             ensure!(done.success()?.contains("has begun"), "it begins");
         }
         let wrong = ctl(cluster, &["node", "merge", "nobody", "--now"]).await?.refusal()?;
@@ -316,6 +316,8 @@ fn bench_measures_each_kind_of_load() {
         let last: serde_json::Value = serde_json::from_str(report.lines().last().unwrap_or_default())?;
         ensure!(last["elapsed_s"].as_f64() >= Some(0.5) && last["vs"]["done"] == 201, "{last}");
         ensure!(last["ratios"]["p99"].as_f64() > Some(0.0), "{last}");
+        let durability = last["durability"].as_str().context("no durability")?;
+        ensure!(durability.ends_with("; 1 copy of each key") && last["vs"]["durability"] == durability);
         bench_names_its_keys_and_deletes_no_others(cluster).await
     });
 }

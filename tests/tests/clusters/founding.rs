@@ -57,7 +57,7 @@ fn first_node_founds_alone_and_no_second_one_founds_while_it_is_silent() {
         cluster.node_mut(0)?.pause()?;
         cluster.node_mut(1)?.spawn()?;
         let second = cluster.node(1)?;
-        wait_for_log("founds no cluster while", SOON, || second.log()).await?;
+        wait_for_log("creates no cluster while", SOON, || second.log()).await?;
         cluster.node_mut(0)?.resume()?;
         ensure_one_cluster(&mut cluster).await
     });

@@ -54,7 +54,7 @@ fn damaged_last_copy_is_given_up_by_partition_and_as_a_whole() {
         give_up(cluster, 0, &partition.to_string(), Some(&words)).await?.success()?;
         answers(cluster, 0, "new:1").await?;
         let whole = give_up(cluster, 0, &partition.to_string(), None).await?.refusal()?;
-        ensure!(whole.contains("is whole"), "{whole}");
+        ensure!(whole.contains("is healthy"), "{whole}");
         is_damaged(&mut client, "new:6").await?;
         tokio::time::sleep(Duration::from_millis(500)).await;
         cluster.node_mut(0)?.restart().await?;
@@ -75,10 +75,10 @@ fn damaged_last_copy_is_given_up_by_partition_and_as_a_whole() {
         ensure!(gone == ["old:3", "new:3"], "{gone:?}");
         let mut client = cluster.node(0)?.client().await?;
         client.set("new:3", "again").await?;
-        cluster.wait_event(0, "given up: the store of node", SOON).await?;
+        cluster.wait_event(0, "partitions: the store of node", SOON).await?;
         no_damage(cluster, 0).await?;
         let nothing = give_up(cluster, 0, "all", None).await?.refusal()?;
-        ensure!(nothing.contains("nothing to give up"), "{nothing}");
+        ensure!(nothing.contains("no data loss to accept"), "{nothing}");
 
         equal_and_whole_after_restarts(cluster).await
     });
@@ -154,7 +154,7 @@ fn damage_of_single_records_ends_when_they_are_overwritten_given_up_or_healed() 
         ensure!(client.get("key:8").await?.is_none(), "it is absent");
         client.set("key:8", "again").await?;
         damaged_records(cluster, 0, 1).await?;
-        cluster.wait_event(0, "gave up 1 damaged records", SOON).await?;
+        cluster.wait_event(0, "accepted the loss of 1 damaged records", SOON).await?;
 
         // The copy that has the record returns: the record is healed although no client reads it.
         cluster.node_mut(1)?.restart().await?;
@@ -221,11 +221,11 @@ fn partitions_of_a_lost_node_are_given_up_and_the_copy_of_another_absent_one_is_
         let whole =
             (0..1024).find(|partition| !partitions.contains(partition)).context("a whole partition")?;
         let refused = give_up(cluster, asked, &whole.to_string(), Some("lose partition")).await?.refusal()?;
-        ensure!(refused.contains("is whole") && refused.contains("is up"), "{refused}");
+        ensure!(refused.contains("is healthy") && refused.contains("is up"), "{refused}");
 
         give_up(cluster, asked, "all", Some(&answer.confirmation)).await?.success()?;
         ensure!(cluster.node(asked)?.status().await?.partitions_unavailable == 0);
-        cluster.wait_event(asked, "given up", SOON).await?;
+        cluster.wait_event(asked, "data loss accepted", SOON).await?;
         let gone = absent(cluster, asked, &["old"]).await?;
         let mut client = cluster.node(asked)?.client().await?;
         let mut expected = Vec::new();

@@ -156,7 +156,7 @@ fn stand_in_that_stops_keeps_its_writes_and_completes_the_returning_node() {
         start(cluster, &[0, 1]).await?;
         written.check(cluster).await?;
         let events = running(cluster)?.client().await?.events().await?;
-        ensure!(events.iter().all(|event| !event.message.contains("partitions given up")), "{events:#?}");
+        ensure!(events.iter().all(|event| !event.message.contains("data loss accepted")), "{events:#?}");
         Ok(())
     });
 }

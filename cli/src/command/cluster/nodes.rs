@@ -43,7 +43,7 @@ const COLUMNS_WIDE: [Column; 23] = [
     (">LIVE-BYTES", |node| units::bytes(node.live_bytes as f64)),
     (">COMPRESSED", |node| units::bytes(node.stored_live_bytes() as f64)),
     (">DISK-TOTAL", |node| units::bytes(node.disk_total_bytes as f64)),
-    (">MARKS", |node| {
+    (">THRESHOLDS", |node| {
         format!(
             "{}/{}",
             units::bytes(node.disk_low_bytes as f64),

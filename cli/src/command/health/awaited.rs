@@ -76,7 +76,7 @@ impl Answers {
         match command {
             WaitCommand::Healthy => {
                 let health = Health::of(&self.status, &self.nodes);
-                let text = format!("{}: {}", health.condition.word(), health.text);
+                let text = format!("{}: {}", health.condition.label(), health.text);
                 present(health.condition == Condition::Whole, text, self.unfinished(), self.against_health())
             }
             WaitCommand::Plan => self.plan_ended(),

@@ -24,7 +24,7 @@ pub enum BackupCommand {
     },
     /// Read all files of a backup and compare every checksum. Connects to no node.
     ///
-    /// Exit codes: 0 the backup is whole, 1 it is damaged.
+    /// Exit codes: 0 the backup is intact, 1 it is damaged.
     #[command(after_help = examples!("backup verify /backup/shop", "backup verify s3://backups/shop 7"))]
     Verify {
         /// Directory with backups, or a place in an object store.
@@ -50,7 +50,7 @@ pub enum BackupCommand {
         "backup restore /backup/shop 7 --prefix cart: --replace"
     ))]
     Restore(RestoreArgs),
-    /// Remove all backups but the newest whole ones. Removes nothing else. Connects to no node.
+    /// Remove all backups but the newest intact ones. Removes nothing else. Connects to no node.
     #[command(after_help = examples!(
         "backup purge /backup/shop --keep 7",
         "backup purge s3://backups/shop --keep 30"

@@ -41,7 +41,7 @@ pub enum StoreCommand {
     },
     /// Copy a snapshot into a new store for the embedded engine, and check the copy.
     ///
-    /// Exit codes: 0 the copy is whole, 1 it has damaged records, or writes of open transactions.
+    /// Exit codes: 0 the copy is intact, 1 it has damaged records, or writes of open transactions.
     #[command(after_help = examples!(
         "store restore /backup/db1 /var/lib/restored",
         "store restore /backup/db1 ./restored --json"

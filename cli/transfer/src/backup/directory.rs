@@ -169,7 +169,7 @@ async fn restore_undescribed(
         )
     })?;
     let note =
-        "the files of the backup are whole, but its description is damaged and does not confirm them; \
+        "the files of the backup are intact, but its description is damaged and does not confirm them; \
         after a SWAPDB, the databases have the numbers that they had before it"
             .to_owned();
     let description = &Description::default();

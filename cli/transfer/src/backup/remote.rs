@@ -191,7 +191,7 @@ fn verify(
     };
     let mut text = format!("backup {number}: read {files} files, {}", units::bytes(bytes as f64));
     if damaged.is_empty() {
-        text.push_str("; all are whole");
+        text.push_str("; all are intact");
     }
     damaged.iter().for_each(|name| text.push_str(&format!("\ndamaged or missing: {name}")));
     if let Some(problem) = broken.problem() {
@@ -201,8 +201,8 @@ fn verify(
     }
     if !damaged.is_empty() {
         text.push_str(
-            "\nthis backup cannot be restored in full; `caskctl backup create` makes a whole one, and a new \
-             `upload` mends one that was uploaded",
+            "\nthis backup cannot be restored in full; `caskctl backup create` makes an intact one, and a \
+             new `upload` mends one that was uploaded",
         );
     }
     let mut json = json!({ "number": number, "files": files, "bytes": bytes, "damaged": damaged });

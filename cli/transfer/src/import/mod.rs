@@ -140,7 +140,7 @@ async fn read(import: &mut Import, addr: &Addr, args: &ImportArgs) -> anyhow::Re
             let (stage, identity) = loaded.map_err(|error| import.ended(&error))?;
             ensure!(
                 !(args.delete && import.account.is_lines),
-                "--delete needs a source that is known to be whole, and JSON lines have no mark at their \
+                "--delete needs a source that is known to be complete, and JSON lines have no mark at their \
                  end; nothing was written; import a file of `caskctl export --format rdb`, or leave \
                  --delete out: --verify names the keys that only the cluster has"
             );

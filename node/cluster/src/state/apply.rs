@@ -169,7 +169,7 @@ impl ClusterState {
         }
         if founder.weight == 0 {
             return Err(
-                "a node of weight 0 holds no data and cannot found a cluster: give it a weight".to_owned()
+                "a node of weight 0 holds no data and cannot create a cluster: give it a weight".to_owned()
             );
         }
         self.cluster_id = cluster_id;

@@ -132,7 +132,7 @@ impl<'a> Differences<'a> {
         match members[..] {
             [founder] => {
                 let message =
-                    format!("node {} founded cluster {}", self.name_of(founder), self.new.cluster_id);
+                    format!("node {} created cluster {}", self.name_of(founder), self.new.cluster_id);
                 self.report(Severity::Info, Kind::Member, Some(founder), message);
             }
             _ => {

@@ -74,18 +74,18 @@ impl ClusterState {
         }
         match cause {
             Cause::Down if up => Err(format!(
-                "partition {partition} has a complete copy on node {name}, which is up: there is nothing to \
-                 give up"
+                "partition {partition} has a complete copy on node {name}, which is up: there is no data \
+                 loss to accept"
             )),
             Cause::Damaged | Cause::Records | Cause::Older if !up => {
                 Err(format!("node {name} went down since: look at partition {partition} again"))
             }
             Cause::Damaged if !state.is_last_in_sync(holder) => Err(format!(
                 "partition {partition} has another complete copy by now, which the damaged one is restored \
-                 from: there is nothing to give up"
+                 from: there is no data loss to accept"
             )),
             Cause::Older if !awaited.contains_key(&partition) => Err(format!(
-                "partition {partition} has merged its copies by now: there is nothing to give up"
+                "partition {partition} has merged its copies by now: there is no data loss to accept"
             )),
             _ => Ok(()),
         }

@@ -227,8 +227,8 @@ impl Copies {
             let room = rooms.get(&node).filter(|room| room.low > 0 && bytes > 0)?;
             (room.free.saturating_sub(bytes) < room.low).then(|| {
                 format!(
-                    "node {} would receive {bytes} bytes and has {} free: less than its low mark of {} would \
-                     be left",
+                    "node {} would receive {bytes} bytes and has {} free: less than its low threshold of {} \
+                     would be left",
                     state.name_of(node),
                     room.free,
                     room.low

@@ -358,7 +358,7 @@ fn placement(state: &ClusterState) -> Vec<String> {
     }
     if state.replication_factor == 1 {
         return vec![
-            "the cluster was founded with one copy of each key: what a node holds is lost with its disk, and \
+            "the cluster was created with one copy of each key: what a node holds is lost with its disk, and \
              unavailable while it is down"
                 .to_owned(),
         ];

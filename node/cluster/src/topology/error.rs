@@ -67,10 +67,10 @@ pub enum TopologyError {
     #[error("the topology settings are not valid: {0}")]
     Config(String),
     /// The node already belongs to a cluster.
-    #[error("this node already belongs to a cluster; to found another, start with an empty data directory")]
+    #[error("this node already belongs to a cluster; to create another, start with an empty data directory")]
     AlreadyMember,
     /// The founding failed; the state is unchanged.
-    #[error("the cluster was not founded: {0}")]
+    #[error("the cluster was not created: {0}")]
     NotFounded(String),
     /// The consensus engine stopped.
     #[error("the topology log has stopped: {0}; no data was lost; restart the node")]

@@ -331,7 +331,7 @@ impl Topology {
         }
         let patience = Some(Duration::from_millis(config.propose_timeout_ms));
         raft.wait(patience)
-            .state(ServerState::Leader, "to found the cluster")
+            .state(ServerState::Leader, "to create the cluster")
             .await
             .map_err(|error| TopologyError::NotFounded(error.to_string()))?;
         let committed =

@@ -575,7 +575,11 @@ impl Rejoiner {
             let (source, at_least, kept) = if of_branch {
                 ("another branch of the topology log", "at least ", "surviving branch")
             } else {
-                ("an older generation or of partitions that were given up", "", "present generation")
+                (
+                    "an older generation or of partitions whose data loss was accepted",
+                    "",
+                    "present generation",
+                )
             };
             let mut message = format!(
                 "node {} returned with data of {source}, and node {} merged it by value: it applied \
@@ -593,7 +597,7 @@ impl Rejoiner {
             if incomplete > 0 {
                 message.push_str(&format!(
                     "; {incomplete} collections were not taken, because the returned node lacks pages of \
-                     them (their keys are in this node's log); another returned node may have them whole"
+                     them (their keys are in this node's log); another returned node may have them intact"
                 ));
             }
             self.shared.report(Severity::Warning, node, message + &undecided.text());

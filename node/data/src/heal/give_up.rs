@@ -182,8 +182,8 @@ impl Healer {
         if removed > 0 {
             let named: Vec<String> = partitions.iter().map(ToString::to_string).collect();
             let message = format!(
-                "an operator gave up {removed} damaged records of partition {} on node {}: their keys are \
-                 deleted, but a collection loses only its damaged pages",
+                "an operator accepted the loss of {removed} damaged records of partition {} on node {}: \
+                 their keys are deleted, but a collection loses only its damaged pages",
                 named.join(", "),
                 self.shared.name_of(self.shared.node)
             );

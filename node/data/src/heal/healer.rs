@@ -201,7 +201,7 @@ impl Healer {
         if let Some(owner) = owner {
             let message = format!(
                 "a page of the collection {} on node {} (partition {partition}, version {version}) is \
-                 damaged, and no other node that answers has it whole: commands that need this page fail \
+                 damaged, and no other node that answers has it intact: commands that need this page fail \
                  with DAMAGED until a node that has it returns, or the key is deleted or overwritten",
                 shown(&owner).escape_ascii(),
                 self.shared.name_of(self.shared.node)
@@ -210,9 +210,9 @@ impl Healer {
         }
         let message = format!(
             "a record on node {} (partition {partition}, version {version}) is damaged, and no other node \
-             that answers has it whole: requests for its key fail with DAMAGED until the key is overwritten, \
-             a node that has the record returns, or the loss is accepted (caskctl partition give-up \
-             {partition})",
+             that answers has it intact: requests for its key fail with DAMAGED until the key is \
+             overwritten, a node that has the record returns, or the loss is accepted (caskctl partition \
+             give-up {partition})",
             self.shared.name_of(self.shared.node)
         );
         self.shared.report(Severity::Error, self.shared.node, message);
@@ -244,7 +244,7 @@ impl Healer {
             let message = format!(
                 "data file {file_id} of node {} was damaged at {} places, the first at byte {} ({}): \
                  {restored} records were restored from other copies, and the file will be replaced by the \
-                 next merge",
+                 next compaction",
                 self.shared.name_of(self.shared.node),
                 stretches.len(),
                 first.offset,

@@ -149,7 +149,7 @@ impl LocalMoments {
     /// Cuts a partition, and freezes it; without `frozen`, only finds out whether that is possible.
     fn cut_one(&self, partition: Partition, frozen: Option<&Frozen>) -> Result<Unpublished, String> {
         if !all_partitions().contains(&partition) || self.shared.damage.is_in(partition) {
-            return Err(format!("has no whole copy of partition {partition}"));
+            return Err(format!("has no complete copy of partition {partition}"));
         }
         let (sender, digest) = oneshot::channel();
         let cut = self.cells.cut(partition, |primary, cut| {

@@ -286,8 +286,9 @@ impl Disks {
             DiskState::Low => (
                 Severity::Warning,
                 format!(
-                    "the disk of node {node} is low: {free} of {total} free, the low mark is {}; merges run \
-                     without window and rate; enlarge the file system or add a node before {} are left",
+                    "the disk of node {node} is low: {free} of {total} free, the low threshold is {}; \
+                     compactions run without window and rate; enlarge the file system or add a node before \
+                     {} are left",
                     mib(marks.low),
                     mib(marks.minimum)
                 ),

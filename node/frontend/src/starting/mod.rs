@@ -115,14 +115,14 @@ impl fmt::Display for Wait {
                  bootstrap list, or correct that list"
             }
             Self::SilentPeer => {
-                "it founds no cluster while a bootstrap peer neither answers nor refuses the connection; \
+                "it creates no cluster while a bootstrap peer neither answers nor refuses the connection; \
                  start the peer that its log names, or correct its bootstrap list"
             }
             Self::EmptyNodes { answering, expected } => {
                 return write!(
                     f,
                     "it is new, and has found no cluster and {answering} of the {expected} empty nodes that \
-                     a founding needs (bootstrap_expect); start the other nodes of its bootstrap list"
+                     a new cluster needs (bootstrap_expect); start the other nodes of its bootstrap list"
                 );
             }
             Self::Partner => {

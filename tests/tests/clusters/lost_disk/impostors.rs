@@ -135,7 +135,7 @@ fn first_node_without_a_list_founds_nothing_while_the_others_run() {
             let ended = cluster.node_mut(0)?.wait_end(SOON).await?;
             ensure!(ended.stdout.is_empty(), "the node was ready: {ended:?}");
             reason = ended.refusal()?;
-            ensure!(reason.contains("founds no second cluster"), "{reason}");
+            ensure!(reason.contains("creates no second cluster"), "{reason}");
             cluster.wait_member_state(&lost, "down", SOON).await?;
         }
         follow_remedy(cluster, &reason).await?;

@@ -82,7 +82,7 @@ fn give_up_serves_an_older_last_copy_and_the_untouched_keys_are_merged_later() {
         })
         .await?;
         wait_until_served(cluster).await?;
-        cluster.wait_event(0, "given up: clients may read older values", SOON).await?;
+        cluster.wait_event(0, ": clients may read older values", SOON).await?;
         let keys = Vec::from_iter((0..COUNTERS).map(|number| format!("counter:{number}")));
         let read = running(cluster)?.client().await?.get_all(&keys).await?;
         ensure!(read.contains(&Some(b"1".to_vec())), "{read:?}");

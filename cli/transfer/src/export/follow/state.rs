@@ -79,7 +79,7 @@ impl Identity {
             if error.has_code("NOPERM") {
                 return anyhow!(
                     "cannot use the target {target}: {}; nothing was written; allow its user that command, \
-                     as in docs/standby.md",
+                     as in docs/backup.md#standby",
                     error.cause()
                 );
             }

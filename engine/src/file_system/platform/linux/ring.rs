@@ -91,7 +91,7 @@ fn perform_some(ring: &mut IoUring, transfers: &mut [Transfer<'_>], codes: &mut 
             && !matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY | libc::ENOMEM))
         {
             // A return or a panic would free buffers that the kernel may still write.
-            tracing::error!(%error, "io_uring has failed; the files are whole; restart the process");
+            tracing::error!(%error, "io_uring has failed; the files are intact; restart the process");
             std::process::abort();
         }
         for completion in ring.completion() {

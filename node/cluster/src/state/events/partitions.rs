@@ -46,24 +46,24 @@ impl Differences<'_> {
             group.partitions += 1;
             group.nodes.insert(present);
         }
-        let many = "were given up: these nodes are down and had the last complete copies. The writes that \
-                    only they have are lost";
+        let many = "continue with accepted data loss: these nodes are down and had the last complete copies. \
+                    The writes that only they have are lost";
         self.grouped(Severity::Error, Kind::Failover, down, many, |news, node, group| {
             format!(
-                "{} given up: node {} is down and had their last complete copy. The writes that only this \
-                 copy has are lost. {} took over; node {} discards its copy when it returns",
+                "data loss accepted for {}: node {} is down and had their last complete copy. The writes \
+                 that only this copy has are lost. {} took over; node {} discards its copy when it returns",
                 counted(group.partitions, "partition"),
                 news.name_of(node),
                 news.named(&group.nodes),
                 news.name_of(node)
             )
         });
-        let many = "were given up: the stores of these nodes are damaged and may lack acknowledged writes. \
-                    The nodes answer with the records they still have";
+        let many = "continue with accepted data loss: the stores of these nodes are damaged and may lack \
+                    acknowledged writes. The nodes answer with the records they still have";
         self.grouped(Severity::Error, Kind::Failover, damaged, many, |news, node, group| {
             format!(
-                "{} given up: the store of node {} is damaged and may lack acknowledged writes. The node \
-                 answers with the records it still has",
+                "data loss accepted for {}: the store of node {} is damaged and may lack acknowledged \
+                 writes. The node answers with the records it still has",
                 counted(group.partitions, "partition"),
                 news.name_of(node)
             )

@@ -61,8 +61,8 @@ impl Differences<'_> {
         former.retain(|partition, nodes| nodes.iter().any(|node| is_given_up(*partition, node)));
         if !former.is_empty() {
             let message = format!(
-                "{} given up: clients may read older values until the other copies are merged. A key that is \
-                 written before that loses the writes of these copies",
+                "data loss accepted for {}: clients may read older values until the other copies are merged. \
+                 A key that is written before that loses the writes of these copies",
                 counted(former.len() as u32, "partition")
             );
             self.report(Severity::Error, Kind::Failover, None, message);

@@ -55,7 +55,7 @@ fn nothing_changed_is_no_news_and_neither_is_an_older_state() {
 fn the_first_state_is_one_event() {
     let none = ClusterState::default();
     let events = reported(&none, &founded(2));
-    assert_reported(&events, "info", "member", &[&name(1), "founded cluster 0707"]);
+    assert_reported(&events, "info", "member", &[&name(1), "created cluster 0707"]);
     let events = reported(&none, &cluster_of(3));
     assert_eq!(events.len(), 1);
     assert_reported(&events, "info", "member", &["3 members"]);
@@ -361,8 +361,10 @@ fn last_copy_that_is_given_up_is_reported_as_that_and_not_as_a_failover() {
         .collect();
     let count = losses.len();
     let events = reported(&lost, &after(&lost, [Change::GiveUp(losses)]));
-    let words =
-        [&format!("{count} partitions given up: node {gone}")[..], "discards its copy when it returns"];
+    let words = [
+        &format!("data loss accepted for {count} partitions: node {gone}")[..],
+        "discards its copy when it returns",
+    ];
     assert_reported(&events, "error", "failover", &words);
     assert!(!events.iter().any(|(.., message)| message.contains("now served by")), "{events:#?}");
 
@@ -371,6 +373,6 @@ fn last_copy_that_is_given_up_is_reported_as_that_and_not_as_a_failover() {
     let (partition, placed) = down.partitions().find(|(_, placed)| alone(placed)).unwrap();
     let loss = Loss { partition, term: placed.term, holder: node(1), incarnation: 1, cause: Cause::Damaged };
     let events = reported(&down, &after(&down, [Change::GiveUp(vec![loss])]));
-    let words = [&format!("1 partition given up: the store of node {}", name(1))[..]];
+    let words = [&format!("data loss accepted for 1 partition: the store of node {}", name(1))[..]];
     assert_reported(&events, "error", "failover", &words);
 }

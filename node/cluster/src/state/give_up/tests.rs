@@ -200,7 +200,7 @@ fn known_damaged_records_leave_the_state_as_it_is() {
 fn what_can_serve_is_not_given_up() {
     let state = cluster_of(3);
     let reason = refusal(&state, vec![loss(&state, 3, Cause::Down)]);
-    assert!(reason.contains("which is up: there is nothing to give up"), "{reason}");
+    assert!(reason.contains("which is up: there is no data loss to accept"), "{reason}");
     let reason = refusal(&state, vec![loss(&state, 3, Cause::Damaged)]);
     assert!(reason.contains("another complete copy"), "{reason}");
     let down = without(&without(&state, 1), 2);

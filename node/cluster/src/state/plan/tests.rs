@@ -132,10 +132,10 @@ fn copies_that_would_leave_a_node_below_its_low_mark_are_refused_unless_they_res
     assert!(received > 0);
     assert!(preview(&state, &leaves, &figures(), &free(received + (1 << 20)), PACE).is_ok());
     let refused = preview(&state, &leaves, &figures(), &free(received + (1 << 20) - 1), PACE).unwrap_err();
-    assert!(refused.contains("low mark") && refused.contains("nothing was changed"), "{refused}");
+    assert!(refused.contains("low threshold") && refused.contains("nothing was changed"), "{refused}");
     // Copies that replace those of a dead node are made nevertheless, and the preview lists them.
     let down = without(&state, 3);
     let removes = AdminOperation::Remove { node: node(3), incarnation: 1, accept_loss: true };
     let plan = preview(&down, &Question::Operations(vec![removes]), &figures(), &free(0), PACE).unwrap();
-    assert!(plan.violations.iter().any(|reason| reason.contains("low mark")), "{:?}", plan.violations);
+    assert!(plan.violations.iter().any(|reason| reason.contains("low threshold")), "{:?}", plan.violations);
 }

@@ -119,7 +119,7 @@ fn a_zone_with_too_much_weight_and_a_factor_of_one_are_warned_of() {
     let state = converged(&after(&founded(2), changes));
     assert!(warning(&state).starts_with("zone 'a'"), "{}", warning(&state));
     let single = converged(&joined(&founded(1), 2));
-    assert!(warning(&single).contains("founded with one copy"));
+    assert!(warning(&single).contains("created with one copy"));
 }
 
 #[test]

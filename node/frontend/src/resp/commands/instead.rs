@@ -4,8 +4,8 @@
 const WAYS: &[(&[&str], &str)] = &[
     (
         &["bgrewriteaof"],
-        "a node merges its data files by itself; to merge now run `caskctl node merge NODE`, for a backup \
-         `caskctl backup create DIR`",
+        "a node compacts its data files by itself; to compact now run `caskctl node merge NODE`, for a \
+         backup `caskctl backup create DIR`",
     ),
     (
         &["replicaof", "slaveof", "cluster|replicate"],
