@@ -19,7 +19,7 @@ RUN useradd --uid 10001 --user-group --no-create-home --home-dir /var/lib/caskad
 USER 10001:10001
 VOLUME /var/lib/caskade
 # Clients, nodes, HTTP. Other nodes and clients use the address at which they see the container, unless CASKADE_ADVERTISE
-# and CASKADE_ADVERTISE_CLIENTS name another one (docs/kubernetes.md#docker-and-other-containers).
+# and CASKADE_ADVERTISE_CLIENTS name another one (docs/deploy.md#addresses).
 EXPOSE 7900 7901 7908
 ENV CASKADE_DATA_DIR=/var/lib/caskade \
     CASKADE_LISTEN=0.0.0.0:7900 \
