@@ -1,9 +1,11 @@
-//! Resources of the machine that this process uses: memory and open files.
+//! Resources of the machine that this process uses: memory, CPU time and open files.
 
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::platform;
 
@@ -78,6 +80,11 @@ pub fn process_stats() -> ProcessStats {
         open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         started_s,
     }
+}
+
+/// Returns the CPU time of all threads of this process. Unlike [`process_stats`], it reads no file.
+pub fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 /// Open files reserved for other purposes than data files and clients: ports, logs, links to other nodes.

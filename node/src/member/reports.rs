@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Member;
 use super::original::has_moved;
+use super::row::Counters;
 
 /// Time between two reports in a small cluster.
 const INTERVAL_MS: u64 = 1000;
@@ -47,7 +48,8 @@ pub(crate) struct Heard {
 /// Decodes a report and what follows it: from version 2 on the mark of the sender's directory, and from
 /// version 4 on the sizes of the homes that the sender leads, if there are any. From version 5 on they are
 /// always there, and so are its pressure and the number of its keys. Version 6 adds the uses of its memory,
-/// and its `min_replicas_to_write`; version 7 the id of its boot, and the bytes that compression saves.
+/// and its `min_replicas_to_write`; version 7 the id of its boot, the bytes that compression saves, and
+/// its use of the CPU.
 fn decode(data: &[u8], at_ms: u64) -> Result<(Heard, Option<u64>), wire::WireError> {
     let (mut report, used) = wire::decode_first::<NodeReport, REPORT_BYTES_MAX>(data)?;
     let rest = data.get(used..).unwrap_or_default();
@@ -61,9 +63,11 @@ fn decode(data: &[u8], at_ms: u64) -> Result<(Heard, Option<u64>), wire::WireErr
             (report.row.memory_uses, report.row.followers_min) = Some(added).unzip();
             let rest = rest.get(used..).filter(|rest| !rest.is_empty());
             if let Some(rest) = rest {
-                let (id, saved_bytes) = wire::decode::<(u64, u64), REPORT_BYTES_MAX>(rest)?;
+                let (id, saved_bytes, cpu_percent) =
+                    wire::decode::<(u64, u64, Option<f64>), REPORT_BYTES_MAX>(rest)?;
                 boot = Some(id);
                 report.row.saved_bytes = saved_bytes;
+                report.row.cpu_percent = cpu_percent;
             }
         }
         report.row.pressure = pressure;
@@ -165,7 +169,7 @@ impl Member {
     pub(crate) async fn run_reports(self: Arc<Self>) {
         let mut states = self.topology.watch();
         let own_boot: u64 = self.host.boot();
-        let mut previous = (self.host.monotonic_ms(), self.stats.snapshot());
+        let mut previous: Counters = self.counters();
         for number in 0.. {
             // Do not mark the state as seen here: a state that arrived during the last report must be
             // reported at once.
@@ -192,10 +196,10 @@ impl Member {
                 },
                 () = pause => {}
             }
-            let snapshot = self.stats.snapshot();
-            let row = self.row(&previous, (self.host.monotonic_ms(), &snapshot));
-            if self.host.monotonic_ms() >= previous.0 + INTERVAL_MS {
-                previous = (self.host.monotonic_ms(), snapshot);
+            let present: Counters = self.counters();
+            let row = self.row(&previous, &present);
+            if present.at_ms >= previous.at_ms + INTERVAL_MS {
+                previous = present;
                 self.save_marks();
             }
             let report = self.report(row);
@@ -208,7 +212,7 @@ impl Member {
                     let fields = (&report, mark, &homes, row.pressure, row.keys, added);
                     boot.map_or_else(
                         || wire::encode(&fields),
-                        |boot| wire::encode(&(&fields, boot, row.saved_bytes)),
+                        |boot| wire::encode(&(&fields, boot, row.saved_bytes, row.cpu_percent)),
                     )
                 }
                 None => wire::encode(&report),

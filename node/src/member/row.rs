@@ -1,5 +1,7 @@
 //! This node's own row of `CASK.NODES`, which its reports carry.
 
+use std::time::Duration;
+
 use caskade_api::NodeRow;
 use caskade_api::pressure::Pressure;
 use caskade_engine::slots::all_partitions;
@@ -7,14 +9,35 @@ use caskade_frontend::stats::Snapshot;
 
 use super::{BUILD, Member};
 
+/// This node's counters at one time of the monotonic clock. Rates are the difference of two.
+pub(super) struct Counters {
+    pub(super) at_ms: u64,
+    clients: Snapshot,
+    /// `None` in a simulation, whose nodes share a process and must send the same bytes in every run.
+    cpu_time: Option<Duration>,
+}
+
 impl Member {
-    /// Returns this node's own figures, with rates since `(then_ms, then)`.
-    pub(super) fn row(&self, (then_ms, then): &(u64, Snapshot), (now_ms, now): (u64, &Snapshot)) -> NodeRow {
+    pub(super) fn counters(&self) -> Counters {
+        Counters {
+            at_ms: self.host.monotonic_ms(),
+            clients: self.stats.snapshot(),
+            cpu_time: self.host.simulation().is_none().then(caskade_base::machine::cpu_time),
+        }
+    }
+
+    /// Returns this node's own figures, with the rates between two readings of its counters.
+    pub(super) fn row(&self, previous: &Counters, present: &Counters) -> NodeRow {
+        let then: &Snapshot = &previous.clients;
+        let now: &Snapshot = &present.clients;
         let state = self.topology.state();
         let engine = self.plane.engine().stats();
         let disk = self.plane.disks().own();
-        let seconds = (now_ms.saturating_sub(*then_ms) as f64 / 1000.0).max(0.001);
+        let seconds = (present.at_ms.saturating_sub(previous.at_ms) as f64 / 1000.0).max(0.001);
         let rate = |now: u64, then: u64| now.saturating_sub(then) as f64 / seconds;
+        let cpu_percent = |(now, then): (Duration, Duration)| -> f64 {
+            100.0 * now.saturating_sub(then).as_secs_f64() / seconds
+        };
         let held = state.replicas_on(self.id).count() as u32;
         let led = all_partitions().filter(|p| state.primary(*p) == Some(self.id));
         let named: usize = state.ring.iter().map(|(_, nodes)| nodes.len()).sum();
@@ -26,8 +49,9 @@ impl Member {
             weight: self.settings.weight,
             build: BUILD.to_owned(),
             epoch: state.epoch,
-            uptime_s: (now_ms.saturating_sub(self.started_ms)) / 1000,
+            uptime_s: present.at_ms.saturating_sub(self.started_ms) / 1000,
             memory_bytes: caskade_base::machine::memory().own,
+            cpu_percent: present.cpu_time.zip(previous.cpu_time).map(cpu_percent),
             connections: now.connections,
             records_total: engine.records_total,
             // Without records that it has handed on and will drop.

@@ -128,6 +128,9 @@ pub struct NodeRow {
     /// Keys of clients in the partitions of which it is the primary; `None` below peer protocol 5.
     #[serde(with = "json_only")]
     pub keys: Option<u64>,
+    /// CPU time of its process over the last report interval; 100 is one core. `None` below peer protocol 7.
+    #[serde(with = "json_only")]
+    pub cpu_percent: Option<f64>,
 }
 
 impl NodeRow {
