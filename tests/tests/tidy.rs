@@ -4,6 +4,8 @@
 //! Each test collects the violations of one rule. `tidy/exceptions.txt` has the known violations, counted by
 //! file; a count may only get smaller. No test here starts a process.
 
+#[path = "tidy/checks.rs"]
+mod checks;
 #[path = "tidy/exceptions.rs"]
 mod exceptions;
 #[path = "tidy/imports.rs"]
@@ -71,6 +73,12 @@ fn links_between_documents_lead_somewhere() -> Result<()> {
 }
 
 #[test]
+fn pointers_of_programs_and_packaging_lead_to_their_sections() -> Result<()> {
+    let meaning = "a page of docs/ that a file other than a document names exists, and so does its heading";
+    check("pointers", meaning, links::broken_pointers()?)
+}
+
+#[test]
 fn links_of_the_packaged_manual_lead_somewhere() -> Result<()> {
     let meaning = "a link of a page in packaging/manual.txt names a file that is listed there too";
     check("packaged", meaning, links::broken_in_packages()?)
@@ -78,7 +86,7 @@ fn links_of_the_packaged_manual_lead_somewhere() -> Result<()> {
 
 #[test]
 fn the_readme_links_every_page() -> Result<()> {
-    check("index", "README.md, or the index of its folder, links every document", links::not_in_readme()?)
+    check("index", "README.md links every document", links::not_in_readme()?)
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Checks the links between documents: the file exists, and so does the heading that an anchor names. This
-//! holds in the repository, and among the files that the packages carry.
+//! holds in the repository, and among the files that the packages carry, and for the pointers to the manual
+//! in programs, alerts, the chart and scripts.
 //!
 //! Skips blocks of code, and links to other places than files of the repository.
 
@@ -20,6 +21,38 @@ const MANUAL_ASSET: &str = r#"["../target/package/manual/**/*", "usr/share/doc/c
 /// A document cannot be read.
 pub(crate) fn broken() -> Result<Vec<Found>> {
     broken_among(&FILES)
+}
+
+/// Returns the pointers such as `docs/checks.md#alerts` in files other than documents that lead nowhere.
+///
+/// # Errors
+/// A page that a pointer names cannot be read.
+pub(crate) fn broken_pointers() -> Result<Vec<Found>> {
+    let mut found: Vec<Found> = Vec::new();
+    // The tests of these rules name pages that do not exist on purpose.
+    for path in FILES.iter().filter(|path| !path.ends_with(".md") && !is_within(path, "tests/tests/tidy")) {
+        // Stored data are no text.
+        let Ok(text) = read(path) else { continue };
+        for (line, pointer) in pointers(&text) {
+            if !leads_somewhere(&FILES, README, pointer)? {
+                found.push(Found { path: path.clone(), line, what: format!("{pointer} does not exist") });
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the pointers of a text to pages in docs/, each from the root of the repository, with their lines.
+fn pointers(text: &str) -> Vec<(usize, &str)> {
+    let in_pointer = |c: char| c.is_ascii_alphanumeric() || "/#._-".contains(c);
+    let mut found: Vec<(usize, &str)> = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        // An address of another site has a name before its `docs/`.
+        let words = line.split(|c| !in_pointer(c)).map(|word| word.trim_matches(['.', '/']));
+        let pages = words.filter(|word| word.starts_with("docs/") && word.contains(".md"));
+        found.extend(pages.map(|pointer| (number, pointer)));
+    }
+    found
 }
 
 /// Returns the links of the packaged manual that lead to no packaged file or heading.
@@ -54,19 +87,15 @@ fn broken_among(files: &[String]) -> Result<Vec<Found>> {
     Ok(found)
 }
 
-/// Returns the documents that neither the README nor the index of the decisions links. A link to their folder
-/// does not count.
+/// Returns the documents that the README does not link. A link to their folder does not count.
 ///
 /// # Errors
-/// One of the two cannot be read.
+/// The README cannot be read.
 pub(crate) fn not_in_readme() -> Result<Vec<Found>> {
-    let mut linked = Vec::new();
-    for (index, folder) in [(README, ""), ("docs/decisions/README.md", "docs/decisions/")] {
-        let target = |(_, link): &(usize, String)| resolve(index, link.split('#').next().unwrap_or_default());
-        linked.extend(links(&read(index)?).iter().map(target).filter(|path| path.starts_with(folder)));
-    }
+    let target = |(_, link): &(usize, String)| resolve(README, link.split('#').next().unwrap_or_default());
+    let linked: Vec<String> = links(&read(README)?).iter().map(target).collect();
     let pages = FILES.iter().filter(|path| path.ends_with(".md") && *path != README);
-    let found = |path: &String| Found { path: path.clone(), line: 1, what: "no index links it".to_owned() };
+    let found = |path: &String| Found { path: path.clone(), line: 1, what: "no link to it".to_owned() };
     Ok(pages.filter(|path| !linked.contains(path)).map(found).collect())
 }
 
@@ -133,9 +162,19 @@ mod tests {
     fn links_are_read_outside_of_code_and_resolved_from_their_document() {
         let document = "see [a](a.md#b), [c](https://c)\n```\n[d](d.md)\n```\n[e](../e.md)";
         assert_eq!(links(document), [(1, "a.md#b".to_owned()), (5, "../e.md".to_owned())]);
-        assert_eq!(resolve("docs/decisions/x.md", "../a.md"), "docs/a.md");
+        assert_eq!(resolve("docs/design/x.md", "../a.md"), "docs/a.md");
         assert_eq!(heading("## `CASK.X`, and more").as_deref(), Some("caskx-and-more"));
         assert_eq!(heading("#no heading"), None);
+    }
+
+    #[test]
+    fn pointer_needs_its_page_and_its_heading() -> Result<()> {
+        let text = "see docs/a.md#b-c.\n(\"/../docs/d/e.md\") https://f.example/docs/g.md docs/images";
+        assert_eq!(pointers(text), [(1, "docs/a.md#b-c"), (2, "docs/d/e.md")]);
+        assert!(leads_somewhere(&FILES, README, "docs/checks.md#node-down")?);
+        assert!(!leads_somewhere(&FILES, README, "docs/checks.md#node-gone")?);
+        assert!(!leads_somewhere(&FILES, README, "docs/absent.md")?);
+        Ok(())
     }
 
     #[test]
