@@ -115,10 +115,12 @@ const HEADINGS: [(&str, Rows); 11] = [
 
 /// Returns the place in [`HEADINGS`] of each setting's heading, in the order of the table.
 fn heading_places() -> impl Iterator<Item = usize> {
-    let place = |fits: &dyn Fn(&Rows) -> bool| HEADINGS.iter().position(|(_, rows)| fits(rows));
-    SETTINGS.iter().scan(0, move |topic: &mut usize, Setting { key, .. }| {
-        *topic = place(&|rows| matches!(rows, Rows::From(first) if first == key)).unwrap_or(*topic);
-        Some(place(&|rows| matches!(rows, Rows::Named(keys) if keys.contains(key))).unwrap_or(*topic))
+    fn place(fits: impl Fn(&Rows) -> bool) -> Option<usize> {
+        HEADINGS.iter().position(|(_, rows)| fits(rows))
+    }
+    SETTINGS.iter().scan(0, |topic: &mut usize, Setting { key, .. }| {
+        *topic = place(|rows| matches!(rows, Rows::From(first) if first == key)).unwrap_or(*topic);
+        Some(place(|rows| matches!(rows, Rows::Named(keys) if keys.contains(key))).unwrap_or(*topic))
     })
 }
 
@@ -218,7 +220,7 @@ mod tests {
         let command = ServerArgs::augment_args(Command::default());
         let mut headings = Vec::from_iter(command.get_arguments().skip(1).map(Arg::get_help_heading));
         headings.dedup();
-        assert_eq!(headings, HEADINGS.map(|(_, heading)| Some(heading)));
+        assert_eq!(headings, HEADINGS.map(|(heading, _)| Some(heading)));
     }
 
     #[test]

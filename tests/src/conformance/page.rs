@@ -147,7 +147,7 @@ pub fn render(wire: &mut Wire) -> Result<String> {
 
     write!(page, "{DIFFERENCES}{}", table_of(NOTABLE))?;
     for (command, options, why) in LACKING {
-        writeln!(page, "| {} | it lacks {} | {why} |", listed(&[command]), listed(options))?;
+        writeln!(page, "| {} | it lacks {} | {why} |", listed(&[*command]), listed(options))?;
     }
     write!(page, "{EDGE_CASES_HEAD}{}{SCOPES}", table_of(EDGE_CASES))?;
     for (scope, meaning) in [("node", "Only the node that answers"), ("connection", "Only their connection")]

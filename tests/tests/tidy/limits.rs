@@ -74,7 +74,7 @@ fn value(code: &str, name: &str) -> Option<String> {
         None if name.contains("BYTES") => (SIZES, 1),
         None => (&[("", 1)][..], 1),
     };
-    let number = evaluate(code, seconds.unwrap_or(text))? * factor;
+    let number: u64 = evaluate(code, seconds.unwrap_or(text))? * factor;
     let (unit, size) =
         units.iter().find(|(_, size)| number >= *size && (number * 10).is_multiple_of(*size))?;
     let decimal = match number * 10 / size % 10 {
