@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use crossterm::event::KeyEvent;
 
 use crate::keymap::Action;
-use crate::lookup::{Dated, KeyPage, KeyQuery};
+use crate::lookup::{Dated, KeyPage, KeyQuery, ListedKey};
 use crate::model::{Mode, Model};
 use crate::theme::Level;
 use crate::update::{Edit, edit, note};
@@ -44,7 +44,7 @@ pub(crate) struct Browser {
 
 impl Browser {
     /// Returns the keys of the page.
-    pub(crate) fn keys(&self) -> &[Vec<u8>] {
+    pub(crate) fn keys(&self) -> &[ListedKey] {
         self.read_page().map_or(&[], |page| &page.keys)
     }
 
@@ -135,7 +135,7 @@ impl Browser {
         if self.row == 0 {
             model.mode = Mode::Key { text: String::new() };
         } else if let Some(key) = self.keys().get(self.row - 1) {
-            match String::from_utf8(key.clone()) {
+            match String::from_utf8(key.name.clone()) {
                 Ok(key) if !key.is_empty() => show_key(model, key),
                 _ => note(model, Level::Warning, "casktop opens no key whose name is empty or not UTF-8"),
             }

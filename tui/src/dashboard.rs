@@ -1,5 +1,5 @@
 //! The whole state of the dashboard: the [`Model`] of the cluster, the key browser, the plan screen, and the
-//! panel of a playground.
+//! panel and the prompt of a playground.
 //!
 //! Pure. A key goes to the panel and to the open one of these screens first, and to the model if they have no
 //! use for it.
@@ -12,12 +12,15 @@ use crate::lookup::{Dated, Lookup, Reply};
 use crate::model::{Mode, Model, Screen};
 use crate::panel::{self, Panel, Request};
 use crate::plan::PlanScreen;
+use crate::prompt::Prompt;
 use crate::update::{self, Effect, Message, update};
 
 /// The key that opens the plan screen.
 const PLAN_KEY: KeyCode = KeyCode::Char('p');
 /// The key that asks for the slot of the key browser.
 const SLOT_KEY: KeyCode = KeyCode::Char('#');
+/// The key that opens the prompt of a playground.
+const PROMPT_KEY: KeyCode = KeyCode::Char(':');
 
 /// Everything that is on the terminal.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +29,7 @@ pub struct Dashboard {
     pub model: Model,
     /// The panel, in a playground.
     pub panel: Option<Panel>,
+    pub(crate) prompt: Prompt,
     pub(crate) browser: Browser,
     /// The plan screen, while it is open. It belongs to the tab of the tasks.
     pub(crate) plan: Option<PlanScreen>,
@@ -74,6 +78,8 @@ impl Dashboard {
             Message::Mouse(event) if self.model.mode == Mode::Watch => {
                 let action = update::pointed_at(&self.model, &event)?;
                 self.browser.writing = None;
+                // A click returns the keys to the screen, on which it may open a dialog.
+                self.prompt.is_open &= matches!(action, Action::Move(_));
                 self.act(action, |model| update(model, now_ms, message))
             }
             message => update(&mut self.model, now_ms, message).map(Work::Effect),
@@ -87,6 +93,9 @@ impl Dashboard {
     }
 
     fn press(&mut self, key: &KeyEvent) -> Option<Work> {
+        if let Some(panel) = self.panel.as_ref().filter(|_| self.prompt.is_open) {
+            return self.prompt.press(panel, key);
+        }
         if keymap::is_interrupt(key) {
             return Some(Work::Effect(Effect::Quit));
         }
@@ -107,6 +116,7 @@ impl Dashboard {
                 update::act(&mut self.model, Action::Go(Screen::Tasks));
                 self.plan.get_or_insert_with(|| PlanScreen { is_from_tasks, ..PlanScreen::default() });
             }
+            PROMPT_KEY => self.prompt.is_open = self.panel.is_some(),
             SLOT_KEY if self.is_browsing() => self.browser.ask_for_slot(),
             _ => {}
         }

@@ -133,7 +133,7 @@ pub const KEYMAP: &[Binding] = &[
         "open node, its store, a key; approve the plan", "open"),
     row(&[(KeyCode::Char('w'), NONE)], "w p", Action::Load, "load of 10 minutes or 24 hours; the plan", ""),
     row(&[(KeyCode::Char('v'), NONE)], "v", Action::Form,
-        "next form of the value, next figure of the ring", ""),
+        "next form of the value, next metric of the ring", ""),
     row(&[(KeyCode::Right, SHIFT), (KeyCode::Char('+'), NONE)], "+ -", Action::Partition(1),
         "on Ring: mark a partition; also Shift-arrows", ""),
     row(&[(KeyCode::Left, SHIFT), (KeyCode::Char('-'), NONE)], "", Action::Partition(-1), "", ""),

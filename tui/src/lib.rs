@@ -21,6 +21,7 @@ pub mod order;
 mod panel;
 mod plan;
 pub mod playground;
+mod prompt;
 pub mod recording;
 pub mod shell;
 pub mod source;

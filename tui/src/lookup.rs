@@ -15,11 +15,24 @@ pub struct KeyQuery {
     pub cursor: u64,
 }
 
+/// A key of a page. A fact is `None` if the node has not answered the question for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListedKey {
+    /// The key.
+    pub name: Vec<u8>,
+    /// Answer to TYPE.
+    pub kind: Option<String>,
+    /// Answer to MEMORY USAGE: the bytes of one copy.
+    pub bytes: Option<u64>,
+    /// Answer to PTTL: -1 for a key that does not expire.
+    pub ttl_ms: Option<i64>,
+}
+
 /// One page of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyPage {
     /// The keys, sorted.
-    pub keys: Vec<Vec<u8>>,
+    pub keys: Vec<ListedKey>,
     /// Cursor at which the next page begins; `None`: this is the last one.
     pub next: Option<u64>,
     /// Whether the slot has further keys, which were not read.

@@ -1,5 +1,7 @@
 //! The nodes as all screens show them: their names, their conditions, and which of their figures are known.
 
+use std::collections::BTreeSet;
+
 use caskade_api::{NodeCondition, NodeRow, Status};
 
 use crate::model::Model;
@@ -25,6 +27,26 @@ impl Model {
             return "-";
         }
         self.status().map_or_else(|| short(id), |status| status.name_of(id))
+    }
+
+    /// Gives each new member the first free letter, in the order of the names, and frees those of former
+    /// members. The ring orders its shares by id, so a join would shift letters that follow their places.
+    pub(crate) fn assign_letters(&mut self) {
+        let rows = self.snapshot.iter().flat_map(|snapshot| &snapshot.nodes.nodes).map(|row| &row.id);
+        let ids: Vec<&String> = rows.chain(self.ring.shares.iter().map(|share| &share.id)).collect();
+        let members: BTreeSet<&String> = ids.iter().copied().collect();
+        self.letters.retain(|id, _| members.contains(id));
+        let taken: BTreeSet<usize> = self.letters.values().copied().collect();
+        let mut free = (0_usize..).filter(|number| !taken.contains(number));
+        for id in ids {
+            self.letters.entry(id.clone()).or_insert_with(|| free.next().unwrap_or(usize::MAX));
+        }
+    }
+
+    /// Returns the number of the letter and colour of the node at this place of the ring's shares.
+    pub(crate) fn letter_of_share(&self, place: usize) -> usize {
+        let id: Option<&String> = self.ring.shares.get(place).map(|share| &share.id);
+        id.and_then(|id| self.letters.get(id)).copied().unwrap_or(place)
     }
 
     /// Returns the columns that the longest name takes where `room` columns are available.

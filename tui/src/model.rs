@@ -312,6 +312,8 @@ pub struct Model {
     pub tables: BTreeMap<TableName, TableState>,
     /// Nodes that an operator has drained, or removes, by id: `drained` or `leaving`.
     pub withdrawn: BTreeMap<String, &'static str>,
+    /// Number of each member's letter and colour on the ring, by id. It stays while the node is a member.
+    pub letters: BTreeMap<String, usize>,
 }
 
 impl Model {

@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, watch};
 use crate::model::Model;
 use crate::table;
 use crate::table_state::TableName;
+use crate::theme::Level;
 
 /// A change of the playground that the user asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,12 @@ pub enum Request {
     },
     /// Start a killed node again.
     ReviveNode,
+    /// Delete all keys, and restore them from the history.
+    FlushAndUndo,
+    /// Run a line of the prompt.
+    Run(String),
+    /// End the command of the prompt that is running.
+    Interrupt,
     /// Write more.
     MoreLoad,
     /// Write less.
@@ -41,6 +48,21 @@ pub struct Panel {
     pub writes_per_s: u32,
     /// One line on what happened last, or what to try next.
     pub notice: String,
+    /// Progress or result of the last kill or flush.
+    pub verdict: Option<Verdict>,
+    /// Commands of the prompt and their output, oldest line first, without control characters.
+    pub transcript: Vec<String>,
+    /// Commands that Tab inserts at the prompt.
+    pub examples: &'static [&'static str],
+}
+
+/// One line about a measurement of the playground.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    /// [`Level::Busy`] while it runs, [`Level::Bad`] if data are missing.
+    pub level: Level,
+    /// The line.
+    pub text: String,
 }
 
 /// One node of the playground.
@@ -63,12 +85,13 @@ pub struct Controls {
 }
 
 /// The keys of the panel, each with its words and with the one word for narrow terminals.
-pub(crate) const KEYS: [(char, [&str; 2]); 5] = [
-    ('A', ["add node", "add"]),
-    ('K', ["kill node", "kill"]),
-    ('B', ["bring back", "back"]),
-    ('M', ["more load", "more"]),
-    ('L', ["less load", "less"]),
+pub(crate) const KEYS: [(&str, [&str; 2]); 6] = [
+    ("K", ["kill node", "kill"]),
+    ("B", ["bring back", "back"]),
+    ("A", ["add node", "add"]),
+    ("F", ["flush and undo", "flush"]),
+    (":", ["prompt", "prompt"]),
+    ("M L", ["load", "load"]),
 ];
 
 /// Returns the request of a key, if it is one of [`KEYS`].
@@ -82,6 +105,7 @@ pub(crate) fn request(panel: &Panel, model: &Model, key: &KeyEvent) -> Option<Re
             victim(panel, model).map(|node| Request::KillNode { client_addr: node.client_addr.clone() })
         }
         KeyCode::Char('B') => Some(Request::ReviveNode),
+        KeyCode::Char('F') => Some(Request::FlushAndUndo),
         KeyCode::Char('M') => Some(Request::MoreLoad),
         KeyCode::Char('L') => Some(Request::LessLoad),
         _ => None,

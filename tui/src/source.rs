@@ -317,12 +317,12 @@ pub(crate) async fn send_words(addr: &str, login: &Login, order: &[String]) -> R
     let answer = answer.map_err(|error| match (error.code(), error.detail()) {
         (Some(code), Some(detail)) => format!("{code} {detail}"),
         _ => format!(
-            "{}; the change may or may not be made: look at the events before you order it again",
+            "{}; the change may or may not be made: look at the events before you repeat it",
             words(&error)
         ),
     })?;
     let accepted: Accepted = serde_json::from_slice(answer.as_bytes())
-        .map_err(|error| format!("the node accepted the order, but its answer is unreadable: {error}"))?;
+        .map_err(|error| format!("the node accepted the action, but its answer is unreadable: {error}"))?;
     Ok(accepted.message)
 }
 

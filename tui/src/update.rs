@@ -339,6 +339,7 @@ fn take_round(model: &mut Model, round: Round) {
         model.ring = ring;
     }
     model.snapshot = Some(snapshot);
+    model.assign_letters();
     model.answered_ms = model.now_ms;
     remember_places(model);
 }

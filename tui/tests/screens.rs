@@ -159,7 +159,7 @@ fn nodes_with_their_zones_filtered_and_sorted() {
     "/!rack-b".chars().for_each(|letter| press(&mut model, KeyCode::Char(letter)));
     expect("nodes-filter", &model);
     press(&mut model, KeyCode::Enter);
-    (0..7).for_each(|_| press(&mut model, KeyCode::Char('>')));
+    (0..6).for_each(|_| press(&mut model, KeyCode::Char('>')));
     press(&mut model, KeyCode::Char('s'));
     expect("nodes-sorted", &model);
 }
@@ -180,7 +180,7 @@ fn thousand_nodes_show_those_that_need_attention_first() {
 }
 
 #[test]
-fn node_shows_where_its_memory_is() {
+fn node_shows_where_its_memory_is_and_what_compression_saves() {
     let mut snapshot = common::healthy(&common::addrs(3));
     let uses = caskade_api::pressure::MemoryUses {
         index_bytes: 35 << 20,
@@ -190,6 +190,7 @@ fn node_shows_where_its_memory_is() {
         waiting_bytes: 480 << 20,
     };
     snapshot.nodes.nodes.iter_mut().for_each(|row| row.memory_uses = Some(uses));
+    snapshot.nodes.nodes[0].saved_bytes = 1 << 30;
     expect("node-memory", &watched(&snapshot, Screen::Node));
 }
 
@@ -219,6 +220,33 @@ fn orders_are_chosen_confirmed_and_answered() {
 #[test]
 fn ring_of_a_healthy_cluster() {
     expect("ring", &watched(&common::healthy(&common::addrs(3)), Screen::Ring));
+}
+
+#[test]
+fn node_keeps_its_letter_and_colour_when_another_joins_or_leaves() {
+    let mut model = watched(&common::healthy(&common::addrs(3)), Screen::Ring);
+    // The sign of a node in the balance, and that of partition 0, whose primary is the first of the shares.
+    let signs = |model: &Model, name: &str| {
+        let buf = view::buffer(model, 80, 24);
+        let text = view::text(&buf);
+        let row = |words: &str| text.lines().position(|line| line.contains(words)).unwrap() as u16;
+        [row(&format!(" {name} ")), row("Partitions") + 1]
+            .map(|y| (buf[(2, y)].symbol().to_owned(), buf[(2, y)].fg))
+    };
+    let before = ["db1", "db2", "db3"].map(|name| signs(&model, name)[0].clone());
+    // The new node is the first by its id and by its name.
+    let mut joined = common::healthy(&common::addrs(4));
+    joined.nodes.nodes[3].name = "db0".into();
+    joined.ring.as_mut().unwrap().shares.rotate_right(1);
+    poll(&mut model, 60_000, Some(joined.clone()), &[]);
+    assert_eq!(["db1", "db2", "db3"].map(|name| signs(&model, name)[0].clone()), before);
+    let [new, partition] = signs(&model, "db0");
+    assert!(new.0 == "D" && partition == new, "{new:?} {partition:?}");
+    joined.nodes.nodes.remove(0);
+    joined.ring.as_mut().unwrap().shares.remove(1);
+    joined.ring.as_mut().unwrap().partitions.clear();
+    poll(&mut model, 61_000, Some(joined), &[]);
+    assert_eq!(["db2", "db3"].map(|name| signs(&model, name)[0].clone()), before[1..]);
 }
 
 #[test]

@@ -5,8 +5,8 @@ mod terminal;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use caskade_tests::{Builder, Finished, binary, free_port, run, with_cluster, with_limit};
+use anyhow::{Context as _, Result, ensure};
+use caskade_tests::{Builder, Finished, binary, eventually, free_port, run, with_cluster, with_limit};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -52,8 +52,33 @@ fn one_frame_shows_every_node_and_every_screen_fits() {
         };
         let [first, later] = [size("1").await?, size("3").await?];
         ensure!((first / later - 1.0).abs() < 0.05, "the first frame has {first}, and a later one {later}");
-        Ok(())
+
+        // The pages of a deleted collection stay for a while, and are no keys.
+        client.ask::<()>(redis::cmd("RPUSH").arg("list").arg(vec!["v".repeat(1000); 300])).await?;
+        shows_cpu_and_keys(&addr, 29).await?;
+        client.ask::<()>(&redis::cmd("FLUSHALL")).await?;
+        shows_cpu_and_keys(&addr, 0).await
     });
+}
+
+/// Waits until the table has the CPU use of three nodes, and their keys add up to this number.
+async fn shows_cpu_and_keys(addr: &str, keys: u64) -> Result<()> {
+    eventually("the nodes report their CPU use and their keys", LIMIT, async || {
+        let frame = casktop(&["--addr", addr, "--screen", "nodes", "--size", "200x24"]).await?.success()?;
+        let header = frame.lines().find(|line| line.contains(" CPU ")).context("no header")?;
+        let column = |title: &str| -> Vec<u64> {
+            let end = header.split(title).next().unwrap_or_default().chars().count() + title.len();
+            let cell = |line: &str| {
+                let before: String = line.chars().take(end).collect();
+                before.rsplit(' ').next()?.trim_end_matches('%').parse().ok()
+            };
+            frame.lines().filter(|line| line.starts_with("│ ● ")).filter_map(cell).collect()
+        };
+        ensure!(column("CPU").len() == 3 && column("KEYS").len() == 3, "{frame}");
+        ensure!(column("KEYS").iter().sum::<u64>() == keys, "{frame}");
+        Ok(())
+    })
+    .await
 }
 
 #[test]

@@ -6,11 +6,11 @@ use caskade_api::{PlanAnswer, glob};
 use caskade_client::scan::of_all_nodes;
 use caskade_client::slots;
 use redis::aio::MultiplexedConnection;
-use redis::{RedisResult, cmd};
+use redis::{FromRedisValue, Pipeline, RedisResult, Value, cmd};
 
 use super::{connect, question, words};
 use crate::login::Login;
-use crate::lookup::{KeyPage, KeyQuery, Lookup, Plans, Reply};
+use crate::lookup::{KeyPage, KeyQuery, ListedKey, Lookup, Plans, Reply};
 
 /// Time limit of one answer, in milliseconds: a preview waits for the sizes of all nodes.
 const LOOKUP_MS: u64 = 10_000;
@@ -59,28 +59,59 @@ impl Lookups {
 async fn keys(mut connection: MultiplexedConnection, query: &KeyQuery) -> RedisResult<KeyPage> {
     let pattern = if query.pattern.is_empty() { "*" } else { &query.pattern };
     let mut page = KeyPage::default();
+    let mut names: Vec<Vec<u8>> = Vec::new();
     if let Some(slot) = query.slot {
-        page.keys = slots::ask(&mut connection, ("GETKEYSINSLOT", slot, SLOT_KEYS_MAX + 1)).await?;
-        page.is_cut = page.keys.len() > SLOT_KEYS_MAX;
-        page.keys.truncate(SLOT_KEYS_MAX);
-        page.keys.retain(|key| glob::matches(pattern.as_bytes(), key, false));
+        names = slots::ask(&mut connection, ("GETKEYSINSLOT", slot, SLOT_KEYS_MAX + 1)).await?;
+        page.is_cut = names.len() > SLOT_KEYS_MAX;
+        names.truncate(SLOT_KEYS_MAX);
+        names.retain(|key| glob::matches(pattern.as_bytes(), key, false));
     } else {
         let begun = Instant::now();
         page.next = Some(query.cursor);
         while let Some(cursor) = page.next
-            && page.keys.len() < PAGE_KEYS
+            && names.len() < PAGE_KEYS
             && begun.elapsed() < SEARCH_MAX
         {
             let mut scan = cmd("SCAN");
             scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(PAGE_KEYS);
             let (next, keys): (u64, Vec<Vec<u8>>) = of_all_nodes(&scan).query_async(&mut connection).await?;
-            page.keys.extend(keys);
+            names.extend(keys);
             page.next = (next != 0).then_some(next);
         }
     }
-    page.keys.sort_unstable();
-    page.keys.dedup();
+    names.sort_unstable();
+    names.dedup();
+    page.keys = describe(&mut connection, names).await;
     Ok(page)
+}
+
+/// Adds type, size and time to live to the names. None of the commands marks a key of a cache as used.
+///
+/// A user who may only scan, or a key without a primary, must not hide the names: such facts stay unknown.
+async fn describe(connection: &mut MultiplexedConnection, names: Vec<Vec<u8>>) -> Vec<ListedKey> {
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let mut questions: Pipeline = Pipeline::new();
+    for name in &names {
+        questions.cmd("TYPE").arg(name).cmd("MEMORY").arg("USAGE").arg(name).cmd("PTTL").arg(name);
+    }
+    let answers: RedisResult<Vec<Value>> =
+        connection.send_packed_commands(&questions, 0, questions.len()).await;
+    let mut answers: std::vec::IntoIter<Value> = answers.unwrap_or_default().into_iter();
+    let listed = |name: Vec<u8>| -> ListedKey {
+        ListedKey {
+            name,
+            kind: fact(answers.next()),
+            bytes: fact(answers.next()),
+            ttl_ms: fact(answers.next()),
+        }
+    };
+    names.into_iter().map(listed).collect()
+}
+
+fn fact<T: FromRedisValue>(answer: Option<Value>) -> Option<T> {
+    redis::from_redis_value(answer?.extract_error().ok()?).ok()
 }
 
 async fn plans(connection: MultiplexedConnection) -> Result<Box<Plans>, String> {

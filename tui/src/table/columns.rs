@@ -31,35 +31,37 @@ pub(super) const fn number<T>(
 const NODES: &[Column<NodeRow>] = &[
     text("NODE", 10, 0, |row| row.label().to_owned()),
     text("STATE", 8, 0, |row| row.state.clone()),
-    text("ADDRESS", 20, 1, |row| row.client_addr.clone()),
-    text("ZONE", 7, 18, |row| or_dash(&row.zone)),
-    text("VERSION", 7, 11, |row| row.build.clone()),
-    number("UP", 4, 22, |row| row.uptime_s as f64, |row| units::age(row.uptime_s)),
-    number("MEMORY", 8, 6, |row| row.memory_bytes as f64, |row| units::bytes(row.memory_bytes as f64)),
-    number("DISK", 8, 17, |row| row.disk_bytes as f64, |row| units::bytes(row.disk_bytes as f64)),
-    number("FREE", 9, 12, |row| row.disk_free_bytes as f64, free),
-    number("CONN", 5, 7, |row| row.connections as f64, |row| units::count(row.connections)),
-    number("RECS", 5, 13, |row| row.records_total as f64, |row| units::count(row.records_total)),
-    number("LIVE", 5, 4, |row| row.records_live as f64, |row| units::count(row.records_live)),
-    number("OPS/s", 5, 2, |row| row.ops_per_s, |row| units::rate(row.ops_per_s)),
-    number("GETS", 5, 14, |row| row.gets as f64, |row| units::count(row.gets)),
-    number("SETS", 5, 15, |row| row.sets as f64, |row| units::count(row.sets)),
-    number("DELS", 5, 16, |row| row.deletes as f64, |row| units::count(row.deletes)),
-    number("HIT", 5, 10, hit_part, |row| units::hit_rate(row.hits, row.misses)),
-    number("READ/s", 8, 8, |row| row.bytes_in_per_s, |row| units::bytes(row.bytes_in_per_s)),
-    number("WRITE/s", 8, 9, |row| row.bytes_out_per_s, |row| units::bytes(row.bytes_out_per_s)),
-    number("P50", 7, 21, |row| row.latency_p50_us as f64, |row| units::latency_us(row.latency_p50_us)),
-    number("P99", 7, 19, |row| row.latency_p99_us as f64, |row| units::latency_us(row.latency_p99_us)),
-    number("COPIES", 6, 20, |row| f64::from(row.partitions), |row| row.partitions.to_string()),
-    number("PRIM", 4, 23, |row| f64::from(row.primaries), |row| row.primaries.to_string()),
-    number("SHARE", 5, 3, |row| row.ring_share, |row| units::percent(row.ring_share)),
-    number("EPOCH", 6, 5, |row| row.epoch as f64, |row| row.epoch.to_string()),
+    number("OPS/s", 5, 1, |row| row.ops_per_s, |row| units::rate(row.ops_per_s)),
+    number("P99", 7, 2, |row| row.latency_p99_us as f64, |row| units::latency_us(row.latency_p99_us)),
+    number("CPU", 5, 3, |row| row.cpu_percent.unwrap_or(0.0), cpu),
+    number("MEMORY", 8, 4, |row| row.memory_bytes as f64, |row| units::bytes(row.memory_bytes as f64)),
+    number("DISK", 8, 5, |row| row.disk_bytes as f64, |row| units::bytes(row.disk_bytes as f64)),
+    number("FREE", 9, 6, |row| row.disk_free_bytes as f64, free),
+    number("KEYS", 5, 7, |row| row.keys.unwrap_or(0) as f64, primary_keys),
+    number("CONN", 5, 8, |row| row.connections as f64, |row| units::count(row.connections)),
+    number("HIT", 5, 9, hit_part, |row| units::hit_rate(row.hits, row.misses)),
+    // As the clients see it: they write the bytes that the node receives.
+    number("WRITE/s", 8, 10, |row| row.bytes_in_per_s, |row| units::bytes(row.bytes_in_per_s)),
+    number("READ/s", 8, 11, |row| row.bytes_out_per_s, |row| units::bytes(row.bytes_out_per_s)),
+    text("VERSION", 7, 12, |row| row.build.clone()),
+    text("ADDRESS", 20, 13, |row| row.client_addr.clone()),
+    text("ZONE", 7, 14, |row| or_dash(&row.zone)),
+    number("UP", 4, 15, |row| row.uptime_s as f64, |row| units::age(row.uptime_s)),
+    number("P50", 7, 16, |row| row.latency_p50_us as f64, |row| units::latency_us(row.latency_p50_us)),
+    number("GETS", 5, 17, |row| row.gets as f64, |row| units::count(row.gets)),
+    number("SETS", 5, 18, |row| row.sets as f64, |row| units::count(row.sets)),
+    number("DELS", 5, 19, |row| row.deletes as f64, |row| units::count(row.deletes)),
+    number("SHARE", 5, 20, |row| row.ring_share, |row| units::percent(row.ring_share)),
+    number("COPIES", 6, 21, |row| f64::from(row.partitions), |row| row.partitions.to_string()),
+    number("PRIM", 4, 22, |row| f64::from(row.primaries), |row| row.primaries.to_string()),
+    number("RECS", 5, 23, |row| row.records_total as f64, |row| units::count(row.records_total)),
+    number("EPOCH", 6, 24, |row| row.epoch as f64, |row| row.epoch.to_string()),
 ];
 
 /// Columns known from the committed state; the others are known only from a report.
 const WITHOUT_REPORT: [&str; 4] = ["NODE", "ADDRESS", "ZONE", "VERSION"];
 /// Columns of the present load, which only a running node has.
-const LOAD: [&str; 8] = ["UP", "MEMORY", "CONN", "OPS/s", "READ/s", "WRITE/s", "P50", "P99"];
+const LOAD: [&str; 10] = ["UP", "CPU", "MEMORY", "KEYS", "CONN", "OPS/s", "READ/s", "WRITE/s", "P50", "P99"];
 
 impl Row for NodeRow {
     const TABLE: TableName = TableName::Nodes;
@@ -122,6 +124,17 @@ pub fn state_of_node(row: &NodeRow, model: &Model) -> (String, Level) {
     (condition.word().to_owned(), level)
 }
 
+/// Formats the CPU time of a node; 100% is one core.
+pub(crate) fn cpu(row: &NodeRow) -> String {
+    row.cpu_percent.map_or_else(|| "-".to_owned(), |percent| format!("{percent:.0}%"))
+}
+
+/// Formats the number of keys of which a node is the primary. Its live records would mislead: they include
+/// copies, and the pages of deleted collections until these are swept.
+pub(crate) fn primary_keys(row: &NodeRow) -> String {
+    row.keys.map_or_else(|| "-".to_owned(), units::count)
+}
+
 /// Formats the free bytes of the node's file system, with `!` if they are low and `!!` if at the minimum.
 /// A slow or overdue disk shows that word instead.
 fn free(row: &NodeRow) -> String {
@@ -145,7 +158,7 @@ fn or_dash(text: &str) -> String {
 
 #[rustfmt::skip]
 const TASKS: &[Column<Task>] = &[
-    text("KIND", 9, 0, |task| task.kind.clone()),
+    text("KIND", 10, 0, |task| kind_of(task).to_owned()),
     text("FROM", 6, 0, |task| short(&task.source).to_owned()),
     text("TO", 6, 0, |task| short(&task.target).to_owned()),
     text("PHASE", 9, 1, |task| task.phase.clone()),
@@ -177,6 +190,11 @@ impl Row for Task {
             _ => (column.cell)(self),
         }
     }
+}
+
+/// Returns the kind of a task in the word that operators know; JSON keeps `merge`.
+pub(crate) fn kind_of(task: &Task) -> &str {
+    if task.kind == "merge" { "compaction" } else { &task.kind }
 }
 
 /// Returns the part of a task that is done, 0 to 1: by bytes, else by keys, else by partitions.

@@ -6,6 +6,7 @@ mod columns;
 mod detail_columns;
 mod filter;
 
+pub(crate) use columns::{cpu, kind_of, primary_keys};
 pub use columns::{part_done, state_of_node, time_left};
 pub use detail_columns::dead_share;
 

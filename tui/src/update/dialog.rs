@@ -14,15 +14,15 @@ use crate::theme::Level;
 /// Returns why this dashboard sends no orders, if it sends none.
 pub(crate) fn reason_for_no_orders(model: &Model) -> Option<&'static str> {
     if model.recorded {
-        return Some("a recording takes no orders");
+        return Some("a recording has no actions");
     }
-    model.read_only.then_some("casktop only reads (--read-only): it sends no orders")
+    model.read_only.then_some("casktop only reads (--read-only): actions are off")
 }
 
 /// Opens the menu of the possible orders, or explains why there is no menu.
 pub(super) fn open_menu(model: &mut Model) {
     let orders = possible(model);
-    let none = orders.is_empty().then_some("nothing to order here: select a node, or wait for a plan");
+    let none = orders.is_empty().then_some("no action here: select a node, or wait for a plan");
     match reason_for_no_orders(model).or(none) {
         Some(reason) => note(model, Level::Warning, reason),
         None => model.mode = Mode::Menu { orders, at: 0 },

@@ -3,13 +3,14 @@
 use caskade_api::escape;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::Modifier;
 use ratatui::text::Line;
 
 use super::frame::input;
 use super::widgets::{cut, lines, mark_selected, more, panel, title, window, wrap};
 use crate::browser::{Browser, Field};
 use crate::keymap::{Action, Hits};
-use crate::lookup::KeyPage;
+use crate::lookup::{KeyPage, ListedKey};
 use crate::model::Model;
 use crate::theme;
 use crate::units;
@@ -20,15 +21,18 @@ pub(super) fn draw(browser: &Browser, model: &Model, area: Rect, buf: &mut Buffe
     let inner = panel(title("Keys", figures(browser, model)), area, buf);
     let width = usize::from(inner.width);
     let remarks = wrap(&remark(browser), width);
-    let heights = [Constraint::Fill(1), Constraint::Length(remarks.len() as u16), Constraint::Length(1)];
-    let [list, below, last] = inner.layout(&Layout::vertical(heights));
+    let line: Constraint = Constraint::Length(1);
+    let heights = [line, Constraint::Fill(1), Constraint::Length(remarks.len() as u16), line];
+    let [head, list, below, last] = inner.layout(&Layout::vertical(heights));
+    let titles: String = columns(["TYPE", "SIZE", "TTL", "KEY"]);
+    lines([Line::styled(titles, theme::muted().add_modifier(Modifier::BOLD))], head, buf);
     let (keys, height) = (browser.keys(), usize::from(list.height));
     let selected = browser.row.min(keys.len());
     let first = window(selected, height);
     let mut hits = Hits::new();
     for (at, row) in (first..=keys.len()).zip(list.rows()) {
         let line = match at.checked_sub(1).and_then(|at| keys.get(at)) {
-            Some(key) => Line::styled(cut(&escape::line(key), width), theme::text()),
+            Some(key) => Line::styled(cut(&key_line(key), width), theme::text()),
             None => Line::styled("(write the name of a key)", theme::muted()),
         };
         lines([line], row, buf);
@@ -46,6 +50,21 @@ pub(super) fn draw(browser: &Browser, model: &Model, area: Rect, buf: &mut Buffe
     };
     lines([line], last, buf);
     hits
+}
+
+/// Formats a row. The name is last, because it has any length and characters of any width.
+fn columns([kind, size, ttl, name]: [&str; 4]) -> String {
+    format!("{kind:<6} {size:>8} {ttl:>5}  {name}")
+}
+
+fn key_line(key: &ListedKey) -> String {
+    let size: String = key.bytes.map_or_else(|| "?".to_owned(), |bytes| units::bytes(bytes as f64));
+    let ttl: String = match key.ttl_ms {
+        Some(left_ms @ 0..) => units::age(left_ms.unsigned_abs().div_ceil(1000)),
+        Some(_) => "-".to_owned(),
+        None => "?".to_owned(),
+    };
+    columns([key.kind.as_deref().unwrap_or("?"), &size, &ttl, &escape::line(&key.name)])
 }
 
 /// Returns the values after the title: the filters, and size and age of the page.

@@ -24,7 +24,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Option<Hits> 
             let line =
                 |(number, order): (usize, &Order)| text_line(format!("{number}  {}", name(order, model)));
             let names = (1..).zip(orders).map(line).collect();
-            let inner = open("Order", "Enter choose  Esc leave", names, area, buf);
+            let inner = open("Actions", "Enter choose  Esc leave", names, area, buf);
             let rows = || inner.rows().take(orders.len());
             if let Some(row) = rows().nth(*at) {
                 mark_selected(row, buf);

@@ -16,6 +16,7 @@ mod nodes;
 mod overview;
 mod panel;
 mod plan;
+mod prompt;
 mod ring;
 mod ring_map;
 mod store;
@@ -31,6 +32,7 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use crate::dashboard::Dashboard;
 use crate::keymap::{Action, Hits};
 use crate::model::{Mode, Model, Screen};
+use crate::panel::Panel;
 use crate::theme;
 
 /// Draws the screen of the model. Returns the places to click on.
@@ -44,6 +46,8 @@ pub fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
 pub fn draw_dashboard(dashboard: &Dashboard, area: Rect, buf: &mut Buffer) -> Hits {
     let model = &dashboard.model;
     let area = dashboard.panel.as_ref().map_or(area, |panel| panel::draw(panel, area, buf));
+    let prompted: Option<&Panel> = dashboard.panel.as_ref().filter(|_| dashboard.prompt.is_open);
+    let [area, below]: [Rect; 2] = if prompted.is_some() { prompt::split(area) } else { [area, Rect::ZERO] };
     let mut hits = draw_around(model, area, buf, |body, buf| match &dashboard.plan {
         Some(screen) => plan::draw(screen, model, body, buf),
         None if dashboard.is_browsing() => browser::draw(&dashboard.browser, model, body, buf),
@@ -57,6 +61,10 @@ pub fn draw_dashboard(dashboard: &Dashboard, area: Rect, buf: &mut Buffer) -> Hi
     });
     if let Some(preview) = dashboard.plan.as_ref().and_then(|screen| screen.confirming.as_ref()) {
         hits = plan::confirmation(preview, model, area, buf);
+    }
+    if let Some(panel) = prompted {
+        prompt::draw(&dashboard.prompt, panel, below, buf);
+        hits.retain(|(place, _)| !place.intersects(below));
     }
     drop_unprintable(buf);
     hits

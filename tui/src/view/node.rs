@@ -33,12 +33,8 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
         .snapshot
         .as_ref()
         .and_then(|snapshot| snapshot.status.members.iter().find(|member| member.id == row.id));
-    let height = 8 + u16::from(row.memory_uses.is_some());
-    let [top, middle, bottom] = area.layout(&Layout::vertical([
-        Constraint::Length(height),
-        Constraint::Length(9),
-        Constraint::Fill(1),
-    ]));
+    let [top, middle, bottom] =
+        area.layout(&Layout::vertical([Constraint::Length(9), Constraint::Length(9), Constraint::Fill(1)]));
     let name = cut_name(row.label(), usize::from(area.width).saturating_sub(TITLE_WIDTH));
     let position = format!("{name}, {} of {}", place + 1, rows.len());
     identity(model, row, member, &position, top, buf);
@@ -53,7 +49,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) {
     };
     facts("Store", &store_facts(row, served.unwrap_or(0)), is_known, store, buf);
     facts("Requests", &request_facts(row), is_known, requests, buf);
-    facts("Traffic", &traffic_facts(row), is_known, traffic, buf);
+    facts("Clients", &client_facts(row), is_known, traffic, buf);
     // The curves get at most 10 rows; the rest is for the events.
     let load = if bottom.height >= 15 { 10 } else { bottom.height };
     let [load, log] = bottom.layout(&Layout::vertical([Constraint::Length(load), Constraint::Fill(1)]));
@@ -110,8 +106,7 @@ fn identity(
         String::new()
     };
     let width = usize::from(inner.width).saturating_sub(9);
-    let uses = row.memory_uses.filter(|_| model.has_load(row));
-    let memory = uses.as_ref().map_or_else(|| "-".to_owned(), units::memory_uses);
+    let memory: String = if model.has_load(row) { memory(row) } else { "-".to_owned() };
     lines(
         [
             Line::from(vec![
@@ -123,29 +118,39 @@ fn identity(
             Line::from(pair("id", row.id.clone())),
             Line::from(pair("clients", row.client_addr.clone())),
             Line::from(pair("peers", cut(&peers, width))),
-            Line::from(pair("build", cut(&build, width))),
+            Line::from(pair("version", cut(&build, width))),
             Line::from(pair("disk", cut(&disk(row), width))),
-        ]
-        .into_iter()
-        .chain(row.memory_uses.map(|_| Line::from(pair("memory", cut(&memory, width))))),
+            Line::from(pair("memory", cut(&memory, width))),
+        ],
         inner,
         buf,
     );
 }
 
 fn store_facts(row: &NodeRow, primaries: u32) -> [Fact; 7] {
+    let compressed: String = match row.saved_bytes {
+        0 => "-".to_owned(),
+        _ => units::bytes(row.stored_live_bytes() as f64),
+    };
     [
-        ("records live", units::count(row.records_live)),
-        ("records total", units::count(row.records_total)),
-        ("disk", units::bytes(row.disk_bytes as f64)),
-        ("memory", units::bytes(row.memory_bytes as f64)),
+        ("keys as primary", table::primary_keys(row)),
+        ("data files", units::bytes(row.disk_bytes as f64)),
+        ("live data", units::bytes(row.live_bytes as f64)),
+        ("compressed to", compressed),
+        ("records", units::count(row.records_total)),
         ("copies", row.partitions.to_string()),
         ("primaries", primaries.to_string()),
-        ("share of ring", units::percent(row.ring_share)),
     ]
 }
 
-/// Formats the free disk space: bytes, days left, marks, bytes of live records.
+/// Formats the resident memory and its uses.
+fn memory(row: &NodeRow) -> String {
+    let uses: String =
+        row.memory_uses.map(|uses| format!(": {}", units::memory_uses(&uses))).unwrap_or_default();
+    units::bytes(row.memory_bytes as f64) + &uses
+}
+
+/// Formats the free disk space: its state, bytes, days left and thresholds.
 fn disk(row: &NodeRow) -> String {
     if row.disk_total_bytes == 0 {
         return "-".to_owned();
@@ -153,45 +158,43 @@ fn disk(row: &NodeRow) -> String {
     let bytes = |bytes: u64| units::bytes(bytes as f64);
     let state = if row.disk_state == "ok" { String::new() } else { format!("{}, ", row.disk_state) };
     let days = row.disk_days_left.map_or_else(String::new, |days| format!(", {days:.1} days left"));
-    let stored = bytes(row.stored_live_bytes());
-    let compressed = if row.saved_bytes == 0 { String::new() } else { format!(", compressed to {stored}") };
     format!(
-        "{state}{} of {} free{days}, marks {} {}, {} live{compressed}",
+        "{state}{} of {} free{days}, low at {}, minimum {}",
         bytes(row.disk_free_bytes),
         bytes(row.disk_total_bytes),
         bytes(row.disk_low_bytes),
         bytes(row.disk_minimum_bytes),
-        bytes(row.live_bytes)
     )
 }
 
 fn request_facts(row: &NodeRow) -> [Fact; 7] {
     [
         ("ops/s", units::rate(row.ops_per_s)),
+        ("latency p99", units::latency_us(row.latency_p99_us)),
+        ("latency p50", units::latency_us(row.latency_p50_us)),
+        ("CPU", table::cpu(row)),
         ("gets", units::count(row.gets)),
         ("sets", units::count(row.sets)),
         ("deletes", units::count(row.deletes)),
-        ("hits", units::count(row.hits)),
-        ("misses", units::count(row.misses)),
-        ("hit rate", units::hit_rate(row.hits, row.misses)),
     ]
 }
 
-fn traffic_facts(row: &NodeRow) -> [Fact; 7] {
+/// Returns the traffic as the clients see it: they write the bytes that the node receives.
+fn client_facts(row: &NodeRow) -> [Fact; 7] {
     [
         ("connections", units::count(row.connections)),
-        ("read/s", units::bytes(row.bytes_in_per_s)),
-        ("written/s", units::bytes(row.bytes_out_per_s)),
-        ("read", units::bytes(row.bytes_in as f64)),
-        ("written", units::bytes(row.bytes_out as f64)),
-        ("latency p50", units::latency_us(row.latency_p50_us)),
-        ("latency p99", units::latency_us(row.latency_p99_us)),
+        ("write/s", units::bytes(row.bytes_in_per_s)),
+        ("read/s", units::bytes(row.bytes_out_per_s)),
+        ("written", units::bytes(row.bytes_in as f64)),
+        ("read", units::bytes(row.bytes_out as f64)),
+        ("hit rate", units::hit_rate(row.hits, row.misses)),
+        ("hits/misses", format!("{}/{}", units::count(row.hits), units::count(row.misses))),
     ]
 }
 
 /// Labels of the present load, which only a running node has.
-const LOAD: [&str; 7] =
-    ["memory", "ops/s", "connections", "read/s", "written/s", "latency p50", "latency p99"];
+const LOAD: [&str; 8] =
+    ["keys as primary", "CPU", "ops/s", "connections", "write/s", "read/s", "latency p50", "latency p99"];
 
 /// Draws labels on the left and values aligned on the right.
 fn facts(name: &str, facts: &[Fact], is_known: impl Fn(&str) -> bool, area: Rect, buf: &mut Buffer) {

@@ -17,6 +17,9 @@ use crate::units;
 use caskade_api::sorting::IndexSort;
 use caskade_api::{NodeCondition, NodeRow};
 
+/// Height of a panel with five nodes. Other panels give way to that many.
+pub(super) const HEIGHT_OF_FIRST: u16 = 8;
+
 /// Returns the number of rows that the panel needs for all nodes.
 pub(super) fn height(model: &Model) -> u16 {
     3 + u16::try_from(model.node_rows().len().max(1)).unwrap_or(u16::MAX - 3)

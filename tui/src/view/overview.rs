@@ -7,8 +7,9 @@ use super::{activity, events, nodes, ring, summary, tasks};
 use crate::keymap::Hits;
 use crate::model::Model;
 
-/// Height of a table of five nodes.
-const NODE_ROWS_FIRST: u16 = 8;
+/// Least height of the curves, and of a list: one row between the borders, and the labels of the curves.
+const LOAD_ROWS_MIN: u16 = 4;
+const LIST_ROWS_MIN: u16 = 3;
 
 /// Heights of the panels, from the top.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,10 +28,9 @@ fn heights(area: Rect, summary: u16, nodes_wanted: u16, tasks: u16) -> Heights {
     let rest = area.height.saturating_sub(summary);
     let beside = area.width >= 140;
     let load = match rest {
-        0..=13 => 0,
         // Prefer the row of a second task to the second row of the curves.
-        14..=20 if tasks > 1 && !beside => 4,
-        14..=20 => 5,
+        0..=20 if tasks > 1 && !beside => LOAD_ROWS_MIN,
+        0..=20 => 5,
         21..=32 => 6,
         33..=40 => 8,
         _ => 11,
@@ -43,8 +43,10 @@ fn heights(area: Rect, summary: u16, nodes_wanted: u16, tasks: u16) -> Heights {
         (false, true) => 3,
         (false, false) => 6,
     };
-    // The curves give way to the first nodes.
-    let load = if rest < load + below_min + nodes_wanted.min(NODE_ROWS_FIRST) { 0 } else { load };
+    let first_nodes: u16 = nodes_wanted.min(nodes::HEIGHT_OF_FIRST).min(rest);
+    if rest < first_nodes + load + below_min {
+        return low_heights(summary, first_nodes, rest - first_nodes, tasks > 0);
+    }
     let rest = rest - load;
     let nodes = nodes_wanted.min(rest.saturating_sub(below_min)).max(rest.min(4));
     let rest = rest - nodes;
@@ -55,6 +57,21 @@ fn heights(area: Rect, summary: u16, nodes_wanted: u16, tasks: u16) -> Heights {
     };
     let events = rest - tasks;
     Heights { summary, nodes, load, tasks, events, beside }
+}
+
+/// Divides the `rest` below the first nodes where not all panels fit: the curves come first, then one list.
+fn low_heights(summary: u16, nodes: u16, rest: u16, has_tasks: bool) -> Heights {
+    let load: u16 = match rest {
+        ..LOAD_ROWS_MIN => 0,
+        _ if rest < LOAD_ROWS_MIN + LIST_ROWS_MIN => rest,
+        _ => LOAD_ROWS_MIN,
+    };
+    let list: u16 = rest - load;
+    if list < LIST_ROWS_MIN {
+        return Heights { summary, nodes: nodes + list, load, tasks: 0, events: 0, beside: false };
+    }
+    let tasks: u16 = if has_tasks { list } else { 0 };
+    Heights { summary, nodes, load, tasks, events: list - tasks, beside: false }
 }
 
 pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
@@ -123,10 +140,12 @@ mod tests {
     }
 
     #[test]
-    fn curves_give_way_to_the_fourth_node_of_the_playground() {
-        for tasks in 0..3 {
-            for summary in 4..8 {
-                assert_eq!(heights(Rect::new(0, 0, 80, 20), summary, 7, tasks).nodes, 7);
+    fn playground_shows_four_nodes_and_the_curves() {
+        // Of 24 rows, the tabs, the keys and the panel with a verdict take seven.
+        for tasks in 0..4 {
+            for summary in 4..=6 {
+                let all = heights(Rect::new(0, 0, 80, 17), summary, 7, tasks);
+                assert!(all.nodes == 7 && all.load >= LOAD_ROWS_MIN, "{all:?}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The panel of the playground, below every screen: counters, addresses, keys and the last notice.
+//! The panel of the playground, below every screen: counters, addresses, keys, verdict and last notice.
 
 use caskade_api::sorting::IndexSort;
 use ratatui::buffer::Buffer;
@@ -7,7 +7,7 @@ use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 
 use super::widgets::{cut, lines};
-use crate::panel::{KEYS, Panel, PanelNode};
+use crate::panel::{KEYS, Panel, PanelNode, Verdict};
 use crate::theme::{self, Level};
 
 /// Maximum number of lines with addresses.
@@ -20,10 +20,16 @@ pub(super) fn draw(panel: &Panel, area: Rect, buf: &mut Buffer) -> Rect {
     let mut all = vec![counters(panel, width)];
     all.extend(addresses(panel, width));
     all.push(keys(width));
+    all.extend(panel.verdict.as_ref().map(|it| verdict(it, width)));
     all.push(Line::styled(format!(" {}", cut(&panel.notice, width.saturating_sub(2))), theme::text()));
     let height = (all.len() as u16).min(area.height);
     lines(all, Rect { y: area.bottom() - height, height, ..area }, buf);
     Rect { height: area.height - height, ..area }
+}
+
+fn verdict(verdict: &Verdict, width: usize) -> Line<'static> {
+    let text: String = format!(" {} {}", verdict.level.symbol(), verdict.text);
+    Line::styled(cut(&text, width), Style::new().fg(verdict.level.color()).add_modifier(Modifier::BOLD))
 }
 
 /// Returns the first line, a rule with the counters. Title and load give way to them.

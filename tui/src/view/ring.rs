@@ -7,8 +7,8 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Modifier, Style};
 use ratatui::text::{Line, Span};
 
-use super::ring_map;
 use super::widgets::{cut, cut_name, lines, mark_selected, more, panel, title, window};
+use super::{nodes, ring_map};
 use crate::health::is_in_place;
 use crate::keymap::{Action, Hits};
 use crate::model::Model;
@@ -28,8 +28,8 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     }
     let wanted = u16::try_from(ring.shares.len()).unwrap_or(u16::MAX - 3).saturating_add(3);
     let map = ring_map::height(ring, area.width, area.height.saturating_sub(wanted));
-    // The map gets all its rows if three nodes fit into the balance; otherwise the map is cut.
-    let balance = wanted.min(area.height.saturating_sub(map).max(6)).min(area.height);
+    // The map gets all its rows if the first nodes fit into the balance; otherwise the map is cut.
+    let balance = wanted.min(area.height.saturating_sub(map).max(nodes::HEIGHT_OF_FIRST)).min(area.height);
     let [top, middle, rest] = area.layout(&Layout::vertical([
         Constraint::Length(balance),
         Constraint::Length(map.min(area.height - balance)),
@@ -67,7 +67,7 @@ fn draw_unsettled(model: &Model, area: Rect, buf: &mut Buffer) {
         let before = row.width();
         for replica @ (at, _) in &partition.replicas {
             let role = role_name(partition, replica);
-            row.push_span(Span::styled(format!("{} ", node(*at)), theme::node(*at)));
+            row.push_span(Span::styled(format!("{} ", node(*at)), theme::node(model.letter_of_share(*at))));
             if role != "in-sync" {
                 let color = if role == "away" { theme::BAD } else { theme::BUSY };
                 row.push_span(Span::styled(format!("{role} "), color));
@@ -181,7 +181,8 @@ fn share_line(
     let Widths { name, bar, wide, .. } = widths;
     let (ring, share) = (&model.ring, &model.ring.shares[at]);
     let primaries = model.served(row, share.primaries).map_or("-".to_owned(), |count| count.to_string());
-    let color = Style::new().fg(theme::node(at));
+    let letter: usize = model.letter_of_share(at);
+    let color = Style::new().fg(theme::node(letter));
     let held = |share: &RingShare| f64::from(share.in_sync) + f64::from(share.syncing);
     let all = ring.shares.iter();
     let scale = all.map(|share| held(share).max(share.copies_ideal)).fold(1.0, f64::max) * 1.02;
@@ -190,7 +191,7 @@ fn share_line(
         if odd { Style::new().fg(color) } else { theme::muted() }
     };
     let mut line = Line::from(vec![
-        Span::styled(format!("{} ", theme::letter(at)), color.add_modifier(Modifier::BOLD)),
+        Span::styled(format!("{} ", theme::letter(letter)), color.add_modifier(Modifier::BOLD)),
         Span::styled(format!("{:<name$} ", cut_name(row.label(), name)), theme::text()),
     ]);
     let parts = [f64::from(share.in_sync), held(share), share.copies_ideal].map(|copies| copies / scale);

@@ -63,11 +63,11 @@ fn primary(partition: &PartitionView) -> Option<usize> {
     partition.replicas.iter().find(|(_, role)| role == "in-sync").map(|(node, _)| *node)
 }
 
-fn cell(partition: &PartitionView, wanted: u8) -> (char, Style) {
-    let (letter, color) =
-        primary(partition).map_or(('?', theme::BAD), |node| (theme::letter(node), theme::node(node)));
+fn cell(model: &Model, partition: &PartitionView) -> (char, Style) {
+    let primary: Option<usize> = primary(partition).map(|place| model.letter_of_share(place));
+    let (letter, color) = primary.map_or(('?', theme::BAD), |node| (theme::letter(node), theme::node(node)));
     let style = Style::new().fg(color);
-    match copies(partition, wanted) {
+    match copies(partition, model.ring.replication_factor) {
         Copies::Whole => (letter, style),
         Copies::Syncing => {
             (letter.to_ascii_lowercase(), style.add_modifier(Modifier::BOLD).bg(theme::SELECTED))
@@ -79,20 +79,21 @@ fn cell(partition: &PartitionView, wanted: u8) -> (char, Style) {
 
 /// Returns the letters of all copies, primary first: capital: in-sync, small: syncing or a stand-in,
 /// `!`: away.
-fn letters(partition: &PartitionView, wanted: u8, room: u16) -> impl Iterator<Item = (char, Style)> {
-    let letter = |(node, role): &(usize, String)| {
-        let style = Style::new().fg(theme::node(*node));
+fn letters(model: &Model, partition: &PartitionView, room: u16) -> impl Iterator<Item = (char, Style)> {
+    let letter = |(place, role): &(usize, String)| {
+        let node: usize = model.letter_of_share(*place);
+        let style = Style::new().fg(theme::node(node));
         match role.as_str() {
-            "in-sync" => (theme::letter(*node), style),
+            "in-sync" => (theme::letter(node), style),
             "away" => ('!', style.add_modifier(Modifier::BOLD).bg(AWAY)),
             _ => (
-                theme::letter(*node).to_ascii_lowercase(),
+                theme::letter(node).to_ascii_lowercase(),
                 style.add_modifier(Modifier::BOLD).bg(theme::SELECTED),
             ),
         }
     };
-    let lost = copies(partition, wanted) == Copies::None;
-    let lost = lost.then(|| cell(partition, wanted));
+    let lost = copies(partition, model.ring.replication_factor) == Copies::None;
+    let lost = lost.then(|| cell(model, partition));
     // Without a primary, show only that: no other copy can serve.
     let copies = if lost.is_some() { &[][..] } else { &partition.replicas };
     lost.into_iter().chain(copies.iter().map(letter)).take(usize::from(room))
@@ -185,9 +186,9 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
                 let end = x + rows.cell.max(2) - 1;
                 (x..end).for_each(|x| put(buf, x, place, bar(value(&figures), most)));
             } else if rows.cell == 1 {
-                put(buf, x, place, cell(partition, ring.replication_factor));
+                put(buf, x, place, cell(model, partition));
             } else {
-                for (x, letter) in (x..).zip(letters(partition, ring.replication_factor, rows.cell)) {
+                for (x, letter) in (x..).zip(letters(model, partition, rows.cell)) {
                     put(buf, x, place, letter);
                 }
             }
@@ -284,7 +285,7 @@ fn put(buf: &mut Buffer, x: u16, row: Rect, (symbol, style): (char, Style)) {
 fn legend(area: Rect, buf: &mut Buffer) {
     let line = Line::from(vec![
         Span::styled(" A ", theme::node(0)),
-        Span::styled("whole  ", theme::muted()),
+        Span::styled("healthy  ", theme::muted()),
         Span::styled("a ", Style::new().fg(theme::node(0)).bg(theme::SELECTED)),
         Span::styled("syncing or stand-in  ", theme::muted()),
         Span::styled("! ", theme::BAD),
@@ -308,7 +309,7 @@ mod tests {
 
     #[test]
     fn the_character_shows_the_state_without_colour() {
-        let shown = |roles: &[&str]| cell(&partition(roles), 2).0;
+        let shown = |roles: &[&str]| cell(&model(), &partition(roles)).0;
         assert_eq!(shown(&["in-sync", "in-sync"]), 'A');
         assert_eq!(shown(&["syncing", "in-sync", "in-sync"]), 'b', "the primary is the first in-sync one");
         assert_eq!(shown(&["in-sync", "away"]), '!');
@@ -316,6 +317,10 @@ mod tests {
         assert_eq!(shown(&["in-sync", "in-sync", "away"]), 'A', "a stand-in that is in-sync is");
         assert_eq!(shown(&["away", "syncing"]), '✖');
         assert_eq!(shown(&[]), '✖');
+    }
+
+    fn model() -> Model {
+        Model { ring: ring(), ..Model::default() }
     }
 
     fn ring() -> RingView {
@@ -345,8 +350,9 @@ mod tests {
 
     #[test]
     fn every_copy_has_its_letter() {
-        let shown =
-            |roles: &[&str]| letters(&partition(roles), 2, 3).map(|(letter, _)| letter).collect::<String>();
+        let shown = |roles: &[&str]| {
+            letters(&model(), &partition(roles), 3).map(|(letter, _)| letter).collect::<String>()
+        };
         assert_eq!(shown(&["in-sync", "in-sync", "syncing"]), "ABc");
         assert_eq!(shown(&["in-sync", "away"]), "A!");
         assert_eq!(shown(&["away", "syncing"]), "✖");

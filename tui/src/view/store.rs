@@ -1,4 +1,4 @@
-//! The store of one node: its data files, and the merge, the scrub and the healing that run on it.
+//! The store of one node: its data files, and the compaction, the scrub and the healing that run on it.
 
 use caskade_api::{StoreFile, Task};
 use ratatui::buffer::Buffer;
@@ -35,7 +35,7 @@ pub(super) fn draw(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let inner = panel(title("Work on this store", ""), bottom, buf);
     if running.is_empty() {
         let name = caskade_api::advice::quoted(model.name_of(node));
-        let text = format!("no merge and no scrub run; `caskctl node merge {name} --now` begins one");
+        let text = format!("none; `caskctl node merge {name} --now` begins a compaction");
         lines([Line::from(Span::styled(text, theme::muted()))], inner, buf);
     } else {
         lines(running.iter().map(|task| short_line(model, task, usize::from(inner.width))), inner, buf);

@@ -135,14 +135,14 @@ fn facts(model: &Model, snapshot: &Snapshot, width: usize) -> Line<'static> {
     let facts = [
         ("keys", count),
         ("nodes", format!("{}/{} up", model.count_up(), status.members.len())),
-        ("coordinator", coordinator.map_or("none".to_owned(), |id| format!("★ {}", name(id)))),
-        ("epoch", status.epoch.to_string()),
-        ("ring", start(&status.ring_hash, 8)),
         ("copies", copies(model, status)),
-        ("cluster", start(&status.cluster_id, id_length)),
+        ("coordinator", coordinator.map_or("none".to_owned(), |id| format!("★ {}", name(id)))),
+        ("version", status.build.clone()),
         ("voters", status.voters.len().to_string()),
         ("asked", format!("{} {}", name(&status.node_id), status.state)),
-        ("build", status.build.clone()),
+        ("cluster", start(&status.cluster_id, id_length)),
+        ("epoch", status.epoch.to_string()),
+        ("ring", start(&status.ring_hash, 8)),
     ];
     let gap = if width >= 100 { "   " } else { "  " };
     let mut line = Line::default();

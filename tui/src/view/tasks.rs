@@ -9,7 +9,7 @@ use super::table::figures as with_order;
 use super::widgets::{bar, cut, cut_name, lines, mark_selected, more, panel, title, window};
 use crate::keymap::{Action, Hits};
 use crate::model::Model;
-use crate::table::{self, part_done, time_left};
+use crate::table::{self, kind_of, part_done, time_left};
 use crate::table_state::TableName;
 use crate::theme;
 use crate::units;
@@ -89,7 +89,7 @@ const NARROW: usize = 78;
 /// Width of the bar below which a task's line omits its rate.
 const BAR_WIDTH_MIN: usize = 8;
 /// Columns that a task's line keeps for all but the two names.
-const WITHOUT_NAMES: usize = 46;
+const WITHOUT_NAMES: usize = 47;
 
 /// Formats `◐ migration a → b copying` in columns.
 fn who(model: &Model, task: &Task, width: usize, with_phase: bool) -> Line<'static> {
@@ -97,7 +97,7 @@ fn who(model: &Model, task: &Task, width: usize, with_phase: bool) -> Line<'stat
     let [source, target] = [&task.source, &task.target].map(|id| cut_name(model.name_of(id), width));
     let mut line = Line::from(vec![
         Span::styled("◐ ", theme::BUSY),
-        Span::styled(format!("{:<9} ", cut(&task.kind, 9)), theme::text()),
+        Span::styled(format!("{:<10} ", cut(kind_of(task), 10)), theme::text()),
         Span::styled(format!("{source:>width$} → {target:<width$}"), theme::text()),
     ]);
     if with_phase {

@@ -53,6 +53,7 @@ fn row(at: usize, nodes: usize, addrs: &[String]) -> NodeRow {
         epoch: 1482,
         uptime_s: 273_840 - 8000 * at as u64,
         memory_bytes: (412.0 * scale * 1_048_576.0) as u64,
+        cpu_percent: Some(84.0 * scale),
         connections: 48 + 7 * at as u64,
         records_total: (1_310_000.0 * scale) as u64,
         records_live: 823_400 + 700 * at as u64,

@@ -129,7 +129,7 @@ fn single_node_that_is_named_by_its_address_shows_that_once() {
     rename(&mut snapshot, |_| "127.0.0.1:7900".to_owned());
     snapshot.status.warnings = vec!["one node holds data: there is one copy of everything".into()];
     snapshot.events.truncate(1);
-    snapshot.events[0].message = "node 127.0.0.1:7900 founded the cluster".into();
+    snapshot.events[0].message = "node 127.0.0.1:7900 created the cluster".into();
     let model = watched(&snapshot, Screen::Overview);
     assert!(!shown(&model, 200, 50).contains("ADDRESS"));
     expect("overview-single", &model);

@@ -2,10 +2,11 @@
 
 use caskade_api::{PlanAnswer, PlanMove, PlanPreview, PlanShare, PlanStatus};
 use caskade_tui::dashboard::{Dashboard, Work};
-use caskade_tui::lookup::{KeyPage, KeyQuery, Lookup, Plans, Reply};
+use caskade_tui::lookup::{KeyPage, KeyQuery, ListedKey, Lookup, Plans, Reply};
 use caskade_tui::model::Screen;
-use caskade_tui::playground::{Panel, PanelNode, Request};
-use caskade_tui::update::Message;
+use caskade_tui::playground::{Panel, PanelNode, Request, Verdict};
+use caskade_tui::theme::Level;
+use caskade_tui::update::{Effect, Message};
 use caskade_tui::{theme, view};
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::buffer::Buffer;
@@ -24,10 +25,14 @@ fn typed(dashboard: &mut Dashboard, keys: &str) -> Option<Work> {
         let code = match letter {
             '\r' => KeyCode::Enter,
             '\x1b' => KeyCode::Esc,
+            '\t' => KeyCode::Tab,
+            '↑' => KeyCode::Up,
+            '⇞' => KeyCode::PageUp,
+            '\x03' => KeyCode::Char('c'),
             letter => KeyCode::Char(letter),
         };
-        work =
-            dashboard.update(dashboard.model.now_ms, Message::Key(KeyEvent::new(code, KeyModifiers::NONE)));
+        let modifiers = if letter == '\x03' { KeyModifiers::CONTROL } else { KeyModifiers::NONE };
+        work = dashboard.update(dashboard.model.now_ms, Message::Key(KeyEvent::new(code, modifiers)));
     }
     work
 }
@@ -60,7 +65,15 @@ fn expect(name: &str, dashboard: &Dashboard) {
 /// Answers the browser's next lookup, and returns its query.
 fn answer_keys(dashboard: &mut Dashboard, keys: &[&[u8]], next: Option<u64>) -> KeyQuery {
     let Some((_, Lookup::Keys(query))) = dashboard.next_lookup() else { panic!("it asks for no keys") };
-    let page = KeyPage { keys: keys.iter().map(|key| key.to_vec()).collect(), next, is_cut: false };
+    let facts =
+        [(Some("hash"), Some(2300), Some(599_500)), (None, None, None), (Some("string"), Some(90), Some(-1))];
+    let listed = keys.iter().zip(facts).map(|(name, (kind, bytes, ttl_ms))| ListedKey {
+        name: name.to_vec(),
+        kind: kind.map(str::to_owned),
+        bytes,
+        ttl_ms,
+    });
+    let page = KeyPage { keys: listed.collect(), next, is_cut: false };
     dashboard.take(Reply::Keys(query.clone(), Ok(page)));
     query
 }
@@ -182,7 +195,15 @@ fn panel_is_on_every_screen_and_its_keys_reach_the_playground() {
         |(at, client_addr)| PanelNode { name: format!("db{}", at + 1), client_addr, is_running: at != 2 };
     let nodes = (0_usize..).zip(common::addrs(3)).map(node).collect();
     let notice = "db3 was killed; B brings it back".to_owned();
-    let panel = Panel { nodes, acknowledged: 1234, checked: 1200, lost: 0, writes_per_s: 50, notice };
+    let panel = Panel {
+        nodes,
+        acknowledged: 1234,
+        checked: 1200,
+        lost: 0,
+        writes_per_s: 50,
+        notice,
+        ..Panel::default()
+    };
     let mut dashboard = dashboard(Screen::Overview);
     dashboard.panel = Some(panel);
     expect("playground", &dashboard);
@@ -190,7 +211,7 @@ fn panel_is_on_every_screen_and_its_keys_reach_the_playground() {
         typed(&mut dashboard, keys);
         let screen = shown(&dashboard);
         let counters = "writes: 1234 acknowledged, 1200 read back, 0 lost";
-        assert!([counters, "10.0.0.3:7900", "L less load"].iter().all(|of| screen.contains(of)), "{screen}");
+        assert!([counters, "10.0.0.3:7900", "M L load"].iter().all(|of| screen.contains(of)), "{screen}");
     }
     let kill = |at: usize| Request::KillNode { client_addr: common::addrs(3)[at].clone() };
     for (keys, request) in [
@@ -199,12 +220,61 @@ fn panel_is_on_every_screen_and_its_keys_reach_the_playground() {
         ("GK", kill(1)),
         ("g5K", kill(1)),
         ("B", Request::ReviveNode),
+        ("F", Request::FlushAndUndo),
         ("M", Request::MoreLoad),
         ("L", Request::LessLoad),
     ] {
         assert_eq!(typed(&mut dashboard, keys), Some(Work::Playground(request)), "{keys}");
     }
     assert_eq!(typed(&mut dashboard, "/K"), None, "a letter of a filter");
+}
+
+/// Returns a playground of four nodes, one of which was killed.
+fn after_a_kill(screen: Screen) -> Dashboard {
+    let mut snapshot = common::stood_in_for(&common::addrs(4));
+    snapshot.status.warnings = vec!["node db4 is down".to_owned()];
+    let mut dashboard = Dashboard::from(watched(&snapshot, screen));
+    let node = |(at, client_addr)| PanelNode { name: format!("db{at}"), client_addr, is_running: at != 4 };
+    dashboard.panel = Some(Panel {
+        nodes: (1..).zip(common::addrs(4)).map(node).collect(),
+        verdict: Some(Verdict { level: Level::Good, text: "failover 2.1 s, 0 of 4,990 writes lost".into() }),
+        examples: &["GET a", "GET b"],
+        ..Panel::default()
+    });
+    dashboard
+}
+
+#[test]
+fn small_terminal_shows_the_fourth_node_beside_the_curves_and_on_the_ring() {
+    let overview = shown(&after_a_kill(Screen::Overview));
+    let wanted = ["● db1", "● db2", "● db3", "✖ db4 ", "ops/s ", "p99 ", "failover 2.1 s"];
+    assert!(wanted.iter().all(|text| overview.contains(text)), "{overview}");
+    let ring = shown(&after_a_kill(Screen::Ring));
+    assert!(["A db1", "B db2", "C db3", "D db4"].iter().all(|text| ring.contains(text)), "{ring}");
+}
+
+#[test]
+fn prompt_takes_all_keys_until_it_is_closed() {
+    let mut dashboard = after_a_kill(Screen::Overview);
+    let run = |line: &str| Some(Work::Playground(Request::Run(line.to_owned())));
+    assert_eq!(typed(&mut dashboard, ":qKF"), None);
+    assert_eq!(typed(&mut dashboard, "\t\r"), run("qKF"), "Tab replaces no text of the user");
+    assert_eq!(typed(&mut dashboard, "\t\t\r"), run("GET b"));
+    assert_eq!(typed(&mut dashboard, "↑↑↑\r"), run("qKF"));
+    let long = format!("1) 1) \"{}\"", "x".repeat(90));
+    let older = (0..20).map(|number| format!("line {number}."));
+    dashboard.panel.as_mut().unwrap().transcript =
+        older.chain([long, format!("{:3}2) nested", "")]).collect();
+    typed(&mut dashboard, "GET c");
+    expect("playground-prompt", &dashboard);
+    assert!(!shown(&dashboard).contains("line 1."));
+    typed(&mut dashboard, "⇞⇞⇞");
+    assert!(shown(&dashboard).contains("line 1."));
+    assert_eq!(typed(&mut dashboard, "\x03"), Some(Work::Playground(Request::Interrupt)));
+    assert_eq!(typed(&mut dashboard, "\x03"), Some(Work::Effect(Effect::Quit)));
+    for keys in ["\x1bB", ":exit\rB"] {
+        assert_eq!(typed(&mut dashboard, keys), Some(Work::Playground(Request::ReviveNode)));
+    }
 }
 
 #[test]

@@ -80,6 +80,8 @@ async fn browse(cluster: &Cluster, top: &Terminal) -> Result<()> {
     top.wait_for(&format!("slot {slot}, 1 found"), STEP).await?;
     top.type_keys("/user:*\r")?;
     top.wait_for(&format!("user:*, slot {slot}, 1 found"), STEP).await?;
+    let bytes: u64 = client.ask(cmd("MEMORY").arg("USAGE").arg("user:7")).await?;
+    top.wait_for(&format!("string {bytes:>6} B {:>5}  user:7", "-"), STEP).await?;
     top.type_keys("\r")?;
     eventually("value, copies and versions are shown", STEP, async || {
         let screen = top.screen();
