@@ -28,6 +28,9 @@ pub(crate) struct ShellArgs {
     /// Print replies with types and quotes, as on a terminal, also into a pipe.
     #[arg(long)]
     pub(crate) no_raw: bool,
+    /// Take the lines of a pipe as typed by a person: the playground's prompt.
+    #[arg(long, hide = true)]
+    pub(crate) relayed: bool,
     /// The only command to send; empty: commands are read from standard input.
     #[arg(skip)]
     pub(crate) only: Vec<OsString>,

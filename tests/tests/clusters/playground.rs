@@ -1,4 +1,4 @@
-//! Drives `caskctl playground` in a terminal: its keys, its samples and its count of lost writes.
+//! Drives `caskctl playground` in a terminal: its keys, its prompt, its samples and its verdicts.
 
 use std::process::Command;
 use std::time::Duration;
@@ -27,6 +27,7 @@ fn no_write_is_lost_while_nodes_are_added_killed_and_brought_back() {
             Ok(())
         })
         .await?;
+        playground.0.wait_for("● failover ", SOON).await?;
         playground.writes_go_on().await?;
         playground.0.type_keys("B")?;
         all_four_are_whole(&ip).await?;
@@ -43,6 +44,43 @@ fn no_write_is_lost_while_nodes_are_added_killed_and_brought_back() {
 }
 
 #[test]
+fn playground_opens_healthy_undoes_a_flush_and_its_verdict_counts_a_lost_write() {
+    with_own_nodes(LIMIT, async || {
+        let ip = own_ip()?;
+        let mut playground = Playground::start(&ip, &[])?;
+        let first = playground.0.wait_for("nodes 3/3 up", SOON).await?;
+        let cluster = first.split("Nodes 3 of 3").next().unwrap_or_default();
+        ensure!(cluster.contains("│ ● ") && !cluster.contains('▲'), "{first}");
+
+        // Without a load, nothing reads or writes the key that this test deletes before the kill.
+        playground.writes_go_on().await?;
+        playground.press("LL", "load 0 writes/s").await?;
+        playground.wait_for_counts(|counts| counts.checked == counts.acknowledged).await?;
+        playground.press(":\t\r", "1) \"Nancy\"").await?;
+        playground.press("SELECT 2\rRPUSH mine a b c\r", "(integer) 3").await?;
+        playground.press("SUBSCRIBE news\r", "1) \"subscribe\"").await?;
+        playground.press("\x03LLEN queue:emails\r", "(integer) 8").await?;
+
+        playground.press("exit\rF", "● FLUSHALL undone in ").await?;
+        let mut client = Client::connect(&format!("{ip}:7900")).await?;
+        let keys = client.ask::<u64>(&redis::cmd("DBSIZE")).await? + 1;
+        playground.0.wait_for(&format!(" {keys} of {keys} keys are back"), SOON).await?;
+        let mut history = Command::new(binary("caskctl")?);
+        history.args(["--addr", &format!("{ip}:7900"), "--db", "2", "key", "history", "mine"]);
+        let history = run(history).await?.success()?;
+        ensure!(history.contains("deleted"), "the key was not flushed:\n{history}");
+
+        ensure!(client.ask::<bool>(redis::cmd("DEL").arg("playground:000")).await?);
+        let before = playground.wait_for_counts(|_| true).await?;
+        ensure!(before.lost == 0, "{before:?}");
+        playground.press("K", "✖ failover ").await?;
+        playground.0.wait_for(" s, 1 of ", SOON).await?;
+        ensure!(playground.quit().await?.lost == 1);
+        Ok(())
+    });
+}
+
+#[test]
 fn outage_loses_no_write_and_a_deleted_key_loses_one() {
     with_own_nodes(LIMIT, async || {
         let ip = own_ip()?;
@@ -50,6 +88,7 @@ fn outage_loses_no_write_and_a_deleted_key_loses_one() {
         playground.writes_go_on().await?;
         playground.press("MK", "no majority (1 of 1 voters dead)").await?;
         playground.0.type_keys("B")?;
+        playground.0.wait_for("● outage ", SOON).await?;
         ensure!(playground.writes_go_on().await?.lost == 0, "{}", playground.0.screen());
 
         // The key's newest write may have had no acknowledgement, so one deletion may not suffice.
@@ -80,6 +119,7 @@ fn samples_come_with_the_dashboard_only_and_leave_the_keys_of_a_user_alone() {
         let mut client = Client::connect(&addr).await?;
         ensure!(client.ask::<u64>(&redis::cmd("DBSIZE")).await? == 0, "the cluster is not empty");
         client.set_all(&own).await?;
+        client.ask::<()>(redis::cmd("RPUSH").arg("queue:emails").arg("mine")).await?;
         playground.stop().await?;
 
         for is_first in [true, false] {
@@ -89,6 +129,7 @@ fn samples_come_with_the_dashboard_only_and_leave_the_keys_of_a_user_alone() {
             for (key, value) in own {
                 ensure!(client.get(key).await?.as_deref() == Some(value), "{key} was replaced");
             }
+            ensure!(client.ask::<u64>(redis::cmd("LLEN").arg("queue:emails")).await? == 1, "the queue grew");
             let deleted: bool = client.ask(redis::cmd("DEL").arg("user:1002")).await?;
             ensure!(deleted == is_first, "the samples were not written exactly once");
             let mut command = Command::new(binary("caskctl")?);
@@ -103,7 +144,7 @@ fn samples_come_with_the_dashboard_only_and_leave_the_keys_of_a_user_alone() {
 }
 
 #[test]
-fn playground_has_standalone_nodes_and_keeps_its_database_together() {
+fn playground_has_standalone_nodes_keeps_its_database_together_and_flushes_only_with_a_history() {
     with_own_nodes(LIMIT, async || {
         let ip = own_ip()?;
         let flags = ["--nodes", "1", "--together"];
@@ -112,6 +153,8 @@ fn playground_has_standalone_nodes_and_keeps_its_database_together() {
         playground.0.wait_for("database 0: together, primary node1", SOON).await?;
         let info: String = Client::connect(&format!("{ip}:7900")).await?.ask(&redis::cmd("INFO")).await?;
         ensure!(info.contains("redis_mode:standalone"), "{info}");
+        playground.press(":CONFIG SET history_keep_s 0\r", "OK").await?;
+        playground.press("exit\rF", "nothing flushed: the undo needs history_keep_s").await?;
         ensure!(playground.quit().await?.lost == 0);
         Ok(())
     });

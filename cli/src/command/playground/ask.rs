@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use caskade_api::Status;
 use caskade_client::login::Login;
 use redis::{Cmd, Pipeline, Value};
+use tokio::process::Command;
 
 use crate::client::{Addr, Client};
 use crate::members;
@@ -21,6 +23,17 @@ pub(super) async fn connect(addr: &str) -> anyhow::Result<Client> {
 
 pub(super) async fn status(addr: &str) -> anyhow::Result<Status> {
     Ok(members::status(&mut connect(addr).await?).await?)
+}
+
+/// Returns a command that runs caskctl at these nodes. It is a process, because its messages and progress
+/// bars would destroy the dashboard.
+pub(super) fn caskctl(addrs: &[String]) -> anyhow::Result<Command> {
+    let mut command: Command = Command::new(std::env::current_exe().context("cannot find caskctl")?);
+    command.arg("--addr").arg(addrs.join(","));
+    // The user's login and profile belong to another cluster.
+    command.env_remove("CASKADE_PROFILE").env_remove("CASKADE_USER").env_remove("CASKADE_PASSWORD");
+    command.process_group(0).kill_on_drop(true);
+    Ok(command)
 }
 
 /// Sends the commands, if there are any, in one pipeline.

@@ -2,19 +2,26 @@
 //!
 //! No request waits for a node, so the panel stays current whichever nodes are dead.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use caskade_api::escape;
 use caskade_tui::Options;
-use caskade_tui::playground::{Controls, Panel, PanelNode, Request};
-use tokio::sync::{mpsc, watch};
+use caskade_tui::playground::{Controls, Panel, PanelNode, Request, Verdict};
+use caskade_tui::theme::Level;
+use tokio::sync::{Mutex, MutexGuard, mpsc, watch};
+use tokio::task::JoinHandle;
 
 use super::ask::CHECK_EVERY;
+use super::console::Console;
+use super::failover::Outage;
 use super::fleet::Fleet;
+use super::flush::flush_and_undo;
 use super::ledger::Counts;
-use super::load::{self, Demand, Report};
+use super::load::{self, Demand, Recovery, Report};
 use super::samples;
 use crate::args::PlaygroundArgs;
+use crate::output::note;
 
 /// Steps of the load, in writes a second.
 const LOADS: [u32; 6] = [0, 10, 50, 200, 1000, 2500];
@@ -39,15 +46,22 @@ pub(super) async fn run(fleet: &mut Fleet) -> anyhow::Result<Counts> {
         starting: Vec::new(),
         news: None,
         began: Instant::now(),
+        console: Console::default(),
+        verdict: watch::Sender::default(),
+        killed_at: None,
+        outage: None,
+        flush: None,
+        pause: Arc::default(),
     };
     let (panels, panel) = watch::channel(director.panel());
     // A task of its own, so that drawing does not slow the load down.
-    let load = tokio::spawn(load::run(demanded, reports));
+    let load = tokio::spawn(load::run(demanded, reports, Arc::clone(&director.pause)));
     let shown = tokio::select! {
         shown = caskade_tui::playground::run(options, Controls { panel, requests }) => shown,
         never = director.direct(inbox, &reported, &demands, &panels) => match never {},
     };
     load.abort();
+    director.finish().await;
     let counts = reported.borrow().counts.clone();
     shown.map(|()| counts)
 }
@@ -64,6 +78,16 @@ struct Director<'a> {
     /// The last event or answer to a request, and its time.
     news: Option<(String, Instant)>,
     began: Instant,
+    console: Console,
+    /// Progress or result of the last kill or flush.
+    verdict: watch::Sender<Option<Verdict>>,
+    /// Time of the newest kill.
+    killed_at: Option<Instant>,
+    outage: Option<Outage>,
+    /// The task of the last flush and its undo.
+    flush: Option<JoinHandle<()>>,
+    /// The lock that stops the load, which would count the flushed keys as lost.
+    pause: Arc<Mutex<()>>,
 }
 
 impl Director<'_> {
@@ -83,24 +107,60 @@ impl Director<'_> {
                 panels.send_replace(panel);
             }
             tokio::select! {
-                Some(request) = inbox.recv() => {
-                    let answer = self.perform(request).await.unwrap_or_else(|error| format!("{error:#}"));
-                    self.announce(answer);
-                }
+                Some(request) = inbox.recv() => self.perform(request).await,
                 () = tokio::time::sleep(CHECK_EVERY) => {}
             }
         }
     }
 
-    /// Performs a request, and returns the answer for the panel.
-    async fn perform(&mut self, request: Request) -> anyhow::Result<String> {
-        Ok(match request {
-            Request::AddNode => self.add()?,
-            Request::KillNode { client_addr } => self.kill(&client_addr).await,
-            Request::ReviveNode => self.revive()?,
-            Request::MoreLoad => self.set_load((self.load + 1).min(LOADS.len() - 1)),
-            Request::LessLoad => self.set_load(self.load.saturating_sub(1)),
-        })
+    /// Performs a request, and announces its outcome. The prompt and the verdict show their own.
+    async fn perform(&mut self, request: Request) {
+        let outcome: anyhow::Result<String> = match request {
+            Request::Run(line) => return self.console.run(&line, &self.demand().addrs).await,
+            Request::Interrupt => return self.console.interrupt(),
+            Request::MoreLoad => Ok(self.set_load((self.load + 1).min(LOADS.len() - 1))),
+            Request::LessLoad => Ok(self.set_load(self.load.saturating_sub(1))),
+            Request::ReviveNode => self.revive(),
+            _ if self.is_flushing() => Ok("wait until the flush is undone".to_owned()),
+            Request::AddNode => self.add(),
+            Request::KillNode { client_addr } => Ok(self.kill(&client_addr).await),
+            Request::FlushAndUndo => Ok(self.begin_flush()),
+        };
+        self.announce(outcome.unwrap_or_else(|error| format!("{error:#}")));
+    }
+
+    fn is_flushing(&self) -> bool {
+        self.flush.as_ref().is_some_and(|flush| !flush.is_finished())
+    }
+
+    fn begin_flush(&mut self) -> String {
+        if self.outage.is_some() {
+            return "nothing flushed: wait until every key serves again".to_owned();
+        }
+        let addrs: Vec<String> = self.demand().addrs;
+        let verdict: watch::Sender<Option<Verdict>> = self.verdict.clone();
+        let pause: Arc<Mutex<()>> = Arc::clone(&self.pause);
+        self.flush = Some(tokio::spawn(async move {
+            let _paused: MutexGuard<'_, ()> = pause.lock().await;
+            let show = |text: String| drop(verdict.send_replace(Some(Verdict { level: Level::Busy, text })));
+            verdict.send_replace(Some(flush_and_undo(&addrs, show).await));
+        }));
+        "F runs FLUSHALL, then: caskctl restore --prefix '' --at TIME --yes".to_owned()
+    }
+
+    /// Completes a running undo if the data are kept, and prints the last verdict in full.
+    async fn finish(mut self) {
+        if let Some(flush) = self.flush.take().filter(|flush| !flush.is_finished()) {
+            if self.fleet.folder.is_kept() {
+                note("waiting until the flush is undone");
+            } else {
+                flush.abort();
+            }
+            let _ = flush.await;
+        }
+        if let Some(verdict) = self.verdict.borrow().as_ref().filter(|verdict| verdict.level != Level::Busy) {
+            note(&verdict.text);
+        }
     }
 
     fn add(&mut self) -> anyhow::Result<String> {
@@ -122,10 +182,12 @@ impl Director<'_> {
         if self.dead.contains(&index) {
             return format!("{} is dead already; B brings a node back", self.name(index));
         }
+        let began: Instant = *self.killed_at.insert(Instant::now());
+        self.outage.get_or_insert(Outage { began, had_restart: false });
         self.fleet.nodes[index].crash().await;
         self.starting.retain(|other| *other != index);
         self.dead.push(index);
-        format!("killed {} with SIGKILL: watch the counter; B brings it back", self.name(index))
+        format!("killed {} with SIGKILL; B brings it back", self.name(index))
     }
 
     /// Starts the node that died last: it may have writes that no other node has.
@@ -135,6 +197,7 @@ impl Director<'_> {
         };
         self.fleet.revive(index)?;
         self.dead.pop();
+        self.outage = self.outage.map(|outage| Outage { had_restart: true, ..outage });
         self.starting.push(index);
         Ok(format!("{} starts again on its data", self.name(index)))
     }
@@ -167,6 +230,13 @@ impl Director<'_> {
             let key = &report.counts.lost_key;
             self.announce(format!("lost: {key} lacks its last write; did you change or delete it?"));
         }
+        if let Some(outage) = self.outage {
+            let recovery: Option<Recovery> =
+                report.recovery.filter(|it| Some(it.killed_at) == self.killed_at);
+            self.verdict
+                .send_replace(Some(recovery.map_or_else(|| outage.progress(), |it| outage.verdict(&it))));
+            self.outage.take_if(|_| recovery.is_some());
+        }
         self.report = report;
     }
 
@@ -182,7 +252,7 @@ impl Director<'_> {
         let serves = |index: &usize| !self.dead.contains(index) && !self.starting.contains(index);
         let serving = (0..self.fleet.nodes.len()).filter(serves);
         let addrs = serving.map(|index| self.fleet.plan.nodes[index].resp.clone()).collect();
-        Demand { writes_per_s: LOADS[self.load], addrs }
+        Demand { writes_per_s: LOADS[self.load], addrs, killed_at: self.killed_at }
     }
 
     /// Returns the numbers of dead voters and of all voters, if the others are no majority.
@@ -215,14 +285,15 @@ impl Director<'_> {
 
     fn tip(&self) -> String {
         let key = samples::WITH_HISTORY;
-        let (redis_cli, caskctl) = self.fleet.plan.clients();
-        match self.began.elapsed().as_secs() / NOTICE_FOR.as_secs() % 6 {
-            0 => "try K: it kills a node under load, and no acknowledged write is lost".to_owned(),
-            1 => "try A, then 3: a new node takes over its share of the ring".to_owned(),
-            2 => "try 9, then / user:* to browse sample keys and their history".to_owned(),
-            3 => format!("in another terminal: {redis_cli} GET {key}"),
-            4 => format!("former values: {caskctl} key history {key}"),
-            _ => format!("test the counter: {redis_cli} DEL playground:000"),
+        let (redis_cli, _) = self.fleet.plan.clients();
+        match self.began.elapsed().as_secs() / NOTICE_FOR.as_secs() % 7 {
+            0 => "try K: it kills a node under load, and measures the failover".to_owned(),
+            1 => "try F: it deletes all keys with FLUSHALL, and restores them".to_owned(),
+            2 => "try : and Tab for commands on a ranking, a queue and sessions".to_owned(),
+            3 => "try A, then 3: a new node takes over its share of the ring".to_owned(),
+            4 => "try 9, then / user:* to browse sample keys and their history".to_owned(),
+            5 => format!("in another terminal: {redis_cli} GET {key}"),
+            _ => "test the counter: press : and type DEL playground:000".to_owned(),
         }
     }
 
@@ -240,6 +311,9 @@ impl Director<'_> {
             lost,
             writes_per_s: LOADS[self.load],
             notice: escape::line(&self.notice()).into_owned(),
+            verdict: self.verdict.borrow().clone(),
+            transcript: self.console.transcript(),
+            examples: &samples::EXAMPLES,
         }
     }
 }

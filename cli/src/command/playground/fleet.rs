@@ -7,22 +7,22 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use caskade_api::Status;
 use caskade_api::advice::quoted;
 
-use super::ask::{CHECK_EVERY, START_MAX, status};
+use super::ask::{CHECK_EVERY, START_MAX, connect, status};
 use super::folder::{Folder, Plan, PlannedNode};
 use super::process::NodeProcess;
 use crate::args::PlaygroundArgs;
 
 /// Time limit for the nodes to stop; after it they are killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
-/// Time limit of the wait for the first copies; after it the dashboard shows their progress.
+/// Time limit of the wait for the first copies without a change of the cluster; the dashboard then shows why.
 const SETTLE_MAX: Duration = Duration::from_secs(15);
-/// Settings of a playground with samples: a day of history, and bounds for the disk space of an endless load.
-/// Only complete files are merged, so they get the smallest size that holds the largest value.
-const SAMPLE_SETTINGS: [(&str, &str); 3] =
-    [("history-keep-s", "86400"), ("history-bytes", "64M"), ("max-file-size", "64M")];
+/// Settings that bound the disk space of an endless load. Only complete files are merged, so they get the
+/// smallest size that holds the largest value.
+const LOAD_SETTINGS: [(&str, &str); 2] = [("history_bytes", "64M"), ("max_file_size", "64M")];
+/// The setting of a playground with samples: a day of history.
+const HISTORY: (&str, &str) = ("history_keep_s", "86400");
 
 /// The processes of a playground. Dropping the value kills them.
 pub(super) struct Fleet {
@@ -30,8 +30,8 @@ pub(super) struct Fleet {
     pub(super) plan: Plan,
     pub(super) folder: Folder,
     caskd: PathBuf,
-    /// Whether the nodes get [`SAMPLE_SETTINGS`].
-    keeps_history: bool,
+    /// Whether the nodes get [`LOAD_SETTINGS`].
+    has_load: bool,
     /// The setting `redirect` of all nodes, if the user chose one.
     redirect: Option<String>,
     /// Whether the user has asked to keep database 0 together.
@@ -49,7 +49,7 @@ impl Fleet {
     ) -> Self {
         Self {
             nodes: Vec::new(),
-            keeps_history: gets_samples || plan.has_samples,
+            has_load: gets_samples || plan.has_samples,
             plan,
             folder,
             caskd,
@@ -99,18 +99,32 @@ impl Fleet {
         }
     }
 
-    /// Waits until the nodes have their copies and votes: until then the cluster depends on its founder.
+    /// Waits until the nodes have their copies and votes: until then the cluster depends on its first node.
     pub(super) async fn settle(&self) {
         let voters = if self.nodes.len() < 3 { 1 } else { 3 };
-        let is_settled = |status: Status| {
-            status.plan.is_none() && status.partitions_moving == 0 && status.voters.len() >= voters
-        };
-        let settled = async {
-            while !status(self.plan.first_addr()).await.is_ok_and(is_settled) {
-                tokio::time::sleep(CHECK_EVERY).await;
+        let mut epoch: u64 = 0;
+        let mut changed_at: Instant = Instant::now();
+        while changed_at.elapsed() < SETTLE_MAX {
+            if let Ok(Ok(status)) = tokio::time::timeout(SETTLE_MAX, status(self.plan.first_addr())).await {
+                let unsettled: u32 = status.partitions_moving + status.partitions_under_replicated;
+                if status.plan.is_none() && unsettled == 0 && status.voters.len() >= voters {
+                    return;
+                }
+                if std::mem::replace(&mut epoch, status.epoch) != epoch {
+                    changed_at = Instant::now();
+                }
             }
-        };
-        let _ = tokio::time::timeout(SETTLE_MAX, settled).await;
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// Turns the history on before the samples are written. The first start omits it, because a history would
+    /// be passed on with each copy of the empty partitions, which delays them.
+    pub(super) async fn begin_history(&self) -> anyhow::Result<()> {
+        for node in self.plan.nodes.iter().filter(|_| !is_set_by_user(HISTORY.0)) {
+            connect(&node.resp).await?.ask::<()>(redis::cmd("CONFIG").arg("SET").arg(HISTORY)).await?;
+        }
+        Ok(())
     }
 
     /// Starts one more node, and returns its index.
@@ -171,10 +185,10 @@ impl Fleet {
         if self.is_together {
             flags.extend(["--together".to_owned(), "0".to_owned()]);
         }
-        for (setting, value) in SAMPLE_SETTINGS.into_iter().filter(|_| self.keeps_history) {
-            // A flag would override the user's variable.
-            if std::env::var_os(format!("CASKADE_{}", setting.replace('-', "_").to_uppercase())).is_none() {
-                flags.extend([format!("--{setting}"), value.to_owned()]);
+        let of_load = LOAD_SETTINGS.into_iter().filter(|_| self.has_load);
+        for (setting, value) in of_load.chain(self.plan.has_samples.then_some(HISTORY)) {
+            if !is_set_by_user(setting) {
+                flags.extend([format!("--{}", setting.replace('_', "-")), value.to_owned()]);
             }
         }
         flags
@@ -183,6 +197,11 @@ impl Fleet {
     fn spawn(&self, node: &PlannedNode, flags: &[String]) -> anyhow::Result<NodeProcess> {
         NodeProcess::start(&self.caskd, self.folder.path(), &node.name, flags)
     }
+}
+
+/// Returns whether the user has a variable for a setting, which a flag or CONFIG SET would override.
+fn is_set_by_user(setting: &str) -> bool {
+    std::env::var_os(format!("CASKADE_{}", setting.to_uppercase())).is_some()
 }
 
 /// Returns the reason why the nodes are not one serving cluster yet; `None` if they are.

@@ -6,7 +6,7 @@
 //! without an acknowledgement and a read without an answer count for nothing.
 
 /// Number of keys of the load; it bounds the memory here and the live data of the nodes.
-const KEYS: usize = 500;
+pub(super) const KEYS: usize = 500;
 /// Length of a value of the load.
 const VALUE_BYTES: usize = 200;
 

@@ -7,8 +7,11 @@
 
 mod ask;
 mod caskd;
+mod console;
 mod director;
+mod failover;
 mod fleet;
+mod flush;
 mod folder;
 mod ledger;
 mod load;
@@ -18,6 +21,7 @@ mod samples;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -59,11 +63,10 @@ async fn play(
 ) -> anyhow::Result<()> {
     let began = Instant::now();
     if has_dashboard {
-        out.line(&format!("starting the nodes in {}", fleet.folder.path().display()))?;
-        out.flush()?;
+        show_step(out, &format!("starting the nodes in {}", fleet.folder.path().display()))?;
     }
     tokio::select! {
-        started = start(fleet, has_dashboard) => started?,
+        started = start(fleet, has_dashboard, out) => started?,
         () = stop.wait() => return Ok(()),
     }
     let counts = if has_dashboard {
@@ -88,20 +91,28 @@ async fn play(
 }
 
 /// Starts the nodes, and prepares them for the dashboard.
-async fn start(fleet: &mut Fleet, has_dashboard: bool) -> anyhow::Result<()> {
+async fn start(fleet: &mut Fleet, has_dashboard: bool, out: &mut Output) -> anyhow::Result<()> {
     fleet.start().await?;
     fleet.check_together().await?;
     if !has_dashboard {
         return Ok(());
     }
+    show_step(out, "waiting until every partition has its copies")?;
     fleet.settle().await;
     // Only once, so that a sample which the user has deleted stays deleted.
     if !fleet.plan.has_samples {
+        show_step(out, "writing the sample data")?;
+        fleet.begin_history().await.context("cannot turn the history on; --no-dashboard starts without")?;
         samples::write(fleet.plan.first_addr()).await?;
         fleet.plan.has_samples = true;
         fleet.folder.store(&fleet.plan)?;
     }
     Ok(())
+}
+
+fn show_step(out: &mut Output, step: &str) -> io::Result<()> {
+    out.line(step)?;
+    out.flush()
 }
 
 /// Waits for a signal, and reports nodes that end meanwhile.

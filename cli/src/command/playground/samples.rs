@@ -1,4 +1,4 @@
-//! The sample keys of a playground: text, JSON, counters, bytes, keys that expire, and keys with a history.
+//! The sample keys of a playground: a queue, a ranking, sessions that expire, and strings with a history.
 //!
 //! Only absent keys are written, and every write is conditional: no value of a user is replaced.
 
@@ -12,22 +12,35 @@ use crate::client::Client;
 
 /// A key with several former values.
 pub(super) const WITH_HISTORY: &str = "user:1001";
+/// Commands on the samples, for the prompt.
+pub(super) const EXAMPLES: [&str; 7] = [
+    "ZREVRANGE leaderboard 0 2 WITHSCORES",
+    "ZINCRBY leaderboard 500 Ada",
+    "LPOP queue:emails",
+    "HGETALL session:ada",
+    "TTL session:ada",
+    "key history user:1001",
+    "status",
+];
+/// Script that runs a command on a key if that is absent. The first argument is its time to live; 0: none.
+const CREATE: &str = "if redis.call('EXISTS', KEYS[1]) == 1 then return end \
+                      redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3)) \
+                      if ARGV[1] ~= '0' then redis.call('EXPIRE', KEYS[1], ARGV[1]) end";
 /// Time limit of one attempt to write the samples.
 const ATTEMPT_MAX: Duration = Duration::from_secs(15);
 const PEOPLE: [&str; 8] = ["Ada", "Alan", "Barbara", "Edsger", "Grace", "Leslie", "Nancy", "Tony"];
 
-/// A key and its past.
+/// A string and its past.
 struct Sample {
     key: String,
     /// The values, oldest first.
     values: Vec<Vec<u8>>,
-    expiry_s: Option<u32>,
 }
 
 impl Sample {
     fn new<V: AsRef<[u8]>>(key: &str, values: &[V]) -> Self {
         let values = values.iter().map(|value| value.as_ref().to_vec()).collect();
-        Self { key: key.to_owned(), values, expiry_s: None }
+        Self { key: key.to_owned(), values }
     }
 
     /// Returns the write of the value at this place, on the condition that the key has the value before it.
@@ -38,9 +51,6 @@ impl Sample {
             None => command.arg("NX"),
             Some(former) => command.arg("IFEQ").arg(self.values.get(former)?.as_slice()),
         };
-        if let Some(seconds) = self.expiry_s {
-            command.arg("EX").arg(seconds);
-        }
         Some(command)
     }
 }
@@ -56,10 +66,28 @@ fn all() -> Vec<Sample> {
     for (name, id) in PEOPLE.into_iter().zip(1001_u32..) {
         let user = |(plan, logins)| format!(r#"{{"name":"{name}","plan":"{plan}","logins":{logins}}}"#);
         samples.push(Sample::new(&format!("user:{id}"), &[("free", 1), ("free", 2), ("pro", 3)].map(user)));
-        let session = Sample::new(&format!("session:{}", name.to_lowercase()), &[format!("user:{id}")]);
-        samples.push(Sample { expiry_s: Some((id - 1000) * 600), ..session });
     }
     samples
+}
+
+/// Returns the commands that create the collections, each unless its key exists.
+fn collections() -> Vec<Cmd> {
+    let create = |key: &str, expiry_s: u32, command: &str| -> Cmd {
+        redis::cmd("EVAL").arg(CREATE).arg(1).arg(key).arg(expiry_s).arg(command).to_owned()
+    };
+    let mut ranking: Cmd = create("leaderboard", 0, "ZADD");
+    let mut queue: Cmd = create("queue:emails", 0, "RPUSH");
+    let mut commands: Vec<Cmd> = Vec::new();
+    for (name, number) in PEOPLE.into_iter().zip(1_u32..) {
+        let login: String = name.to_lowercase();
+        ranking.arg(1000 + number * 370 % 900).arg(name);
+        queue.arg(format!(r#"{{"to":"{login}@example.com","template":"welcome"}}"#));
+        let mut session: Cmd = create(&format!("session:{login}"), number * 3600, "HSET");
+        session.arg("user").arg(format!("user:{}", 1000 + number)).arg("cart_items").arg(number % 3);
+        commands.push(session);
+    }
+    commands.extend([ranking, queue]);
+    commands
 }
 
 /// Writes the samples whose keys are absent, through the node at `addr`.
@@ -87,6 +115,7 @@ async fn attempt(addr: &str, absent: &mut Option<Vec<Sample>>) -> anyhow::Result
         let writes = samples.iter().filter_map(|sample| sample.write(step));
         Value::Array(ask_all(&mut client, writes).await?).extract_error()?;
     }
+    Value::Array(ask_all(&mut client, collections().into_iter()).await?).extract_error()?;
     Ok(())
 }
 

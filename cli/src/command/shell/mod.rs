@@ -56,6 +56,8 @@ pub(crate) async fn run(args: &ShellArgs, target: &TargetArgs, out: &mut Output)
         Shell { session, own: Own::new(flags), specs: Specs::default(), form, interrupt: None, out };
     if !args.only.is_empty() {
         shell.only(&Words(args.only.iter().map(|word| word.as_encoded_bytes().to_vec()).collect())).await
+    } else if args.relayed {
+        shell.relayed().await
     } else if io::stdin().is_terminal() {
         shell.prompt().await
     } else {
@@ -121,6 +123,19 @@ impl Shell<'_> {
                 }
             }
         }
+    }
+
+    /// Runs the lines that a person types into another program. As at the prompt, no failure ends the shell.
+    async fn relayed(&mut self) -> anyhow::Result<Exit> {
+        while let Some(line) = block_in_place(|| io::stdin().lines().next()) {
+            self.session.learn_members().await;
+            match self.line(line?.as_bytes(), false).await {
+                Ok(None) => break,
+                Ok(Some(_)) => {}
+                Err(error) => note(&format!("{error:#}")),
+            }
+        }
+        Ok(Exit::Done)
     }
 
     async fn pipe(&mut self) -> anyhow::Result<Exit> {
