@@ -2,7 +2,7 @@
 //!
 //! Both keep a copy of their source in a [`directory`], note its [`changes`], and [`push`] these to their
 //! target. They send values, never commands, so every write may be repeated.
-//! `docs/decisions/0039-following.md` has the reasons.
+//! `docs/design/tools.md#following` has the reasons.
 
 pub(crate) mod audit;
 pub(crate) mod changes;

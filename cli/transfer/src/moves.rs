@@ -1,5 +1,5 @@
 //! `database together --move` and `spread --move`: changes the placement of a database that has keys and
-//! clients (docs/decisions/0047-moving-databases.md).
+//! clients (docs/design/tools.md#moving-a-database).
 //!
 //! The mover follows the database into a spare one, pauses its clients, pushes the rest, and asks the nodes
 //! to switch. They do that only if no key has changed since the comparison. Invariant: whatever step fails,

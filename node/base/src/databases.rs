@@ -4,7 +4,7 @@
 //! The [`Numbering`] is a document of the committed state. It changes only while it is *held*: no command on
 //! keys starts then. Invariant: when [`Directory::settle`] returns, each command of this node that started
 //! under an earlier numbering has its answer, or is a flush that waits for a hold of its own
-//! (docs/decisions/0032-numbered-databases.md).
+//! (docs/design/requests.md#numbered-databases).
 
 mod pause;
 

@@ -1,13 +1,12 @@
 //! The memory for the requests of one node: all of its limit that lasting data leave.
 //!
 //! Work takes a [`Grant`] before it allocates, and the grant stays with its buffer. Work that gets none ends
-//! without an effect, and waits while it holds no lock. [Decision 52] explains the shares.
+//! without an effect, and waits while it holds no lock. `docs/design/requests.md#the-memory-pool` explains
+//! the shares.
 //!
 //! Invariants: each share that work may wait for has room that the shares which wait for it cannot take. So
 //! neither one node nor several wait in a circle. Only [`Share::Clients`] and [`Share::Messages`] last as
 //! long as a client likes, and ordinary work has room beside them.
-//!
-//! [Decision 52]: ../../../docs/decisions/0052-one-memory-pool.md
 
 mod answers;
 pub mod audit;

@@ -39,7 +39,7 @@ impl Deadline {
     }
 }
 
-/// The relation of Unix time, which clients see, to cluster time; see `docs/cluster-time.md`.
+/// The relation of Unix time, which clients see, to cluster time; see `docs/protocol.md#cluster-time`.
 ///
 /// A stored expiry is a cluster time if it was given as a TTL, and else [absolute](caskade_engine::expiry).
 /// So no code may compare one before it has passed [`Correction::due_ms`] or [`Correction::to_unix_ms`].

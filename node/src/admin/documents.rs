@@ -1,7 +1,7 @@
 //! Commits the changes of operators, and waits until they hold on every node.
 //!
 //! Invariant: when a change is acknowledged, each member has applied it or has lost its lease
-//! (docs/leases.md).
+//! (docs/protocol.md#changes-of-shared-state).
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Branches in messages (decision 25): nodes of two branches of the topology log reject each other.
+//! Branches in messages (docs/design/cluster.md#restored-directories): nodes of two branches of the topology
+//! log reject each other.
 //!
 //! From version 2 of the peer protocol on, a request names its sender's [`Descent`], and a rejection names
 //! the receiver's. A node gives up its log for a branch that serves, if its own does not or has fewer nodes.

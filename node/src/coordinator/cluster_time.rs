@@ -1,5 +1,5 @@
-//! Cluster time as the coordinator grants it with the leases. The rule is in `docs/cluster-time.md`, the
-//! decisions are in [`caskade_cluster::state::time`].
+//! Cluster time as the coordinator grants it with the leases. The rule is in `docs/protocol.md#cluster-time`,
+//! the decisions are in [`caskade_cluster::state::time`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

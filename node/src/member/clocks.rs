@@ -1,5 +1,5 @@
 //! Cluster time as a member receives it with its lease, and wall clocks that differ from it. The rule is in
-//! `docs/cluster-time.md`, the decisions are in [`caskade_cluster::state::time`].
+//! `docs/protocol.md#cluster-time`, the decisions are in [`caskade_cluster::state::time`].
 
 use caskade_api::Event;
 use caskade_base::id::NodeId;

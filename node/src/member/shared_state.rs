@@ -1,5 +1,5 @@
 //! Decides whether this node is *current*: whether it has applied every acknowledged change of the users,
-//! functions, settings and limits (docs/leases.md).
+//! functions, settings and limits (docs/protocol.md#changes-of-shared-state).
 //!
 //! Each grant of a lease names the newest such change. A node with roles takes the grant only once it has
 //! applied that change. So the author of a change never waits for a node longer than one lease.

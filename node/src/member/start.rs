@@ -1,4 +1,4 @@
-//! The check of data directories at each start (decision 25).
+//! The check of data directories at each start (docs/design/cluster.md#restored-directories).
 //!
 //! A node follows a state that registers it only once that state has the node's own [`Started`]. It follows a
 //! state with another member's start only if the start agrees with that member's last mark, or is known to be

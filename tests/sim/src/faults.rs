@@ -311,7 +311,8 @@ impl World {
         // three decide what cluster time is.
         let others = self.nodes.iter().enumerate().filter(|(number, _)| *number != node);
         let alone = others.into_iter().all(|(_, other)| other.clocks.keeps_its_wall_clock());
-        // The outage of a rebooted node lasts until it has recorded cluster time (docs/cluster-time.md).
+        // The outage of a rebooted node lasts until it has recorded cluster time
+        // (docs/protocol.md#cluster-time).
         let process = self.nodes[node].process.as_ref();
         if alone && process.is_some_and(|process| process.node.plane.has_recorded_time()) {
             let skew_ms = skew_ms + crate::wall_clocks::own_skew_ms(node);

@@ -1,4 +1,5 @@
-//! Searches all short sequences of stops, crashes, starts and plans in which disks are lost (decision 48).
+//! Searches all short sequences of stops, crashes, starts and plans in which disks are lost
+//! (docs/design/replication.md#absences).
 //!
 //! The search is breadth-first, on one partition. The committed state and its decisions are the real ones,
 //! and [`model`] reduces each disk to a set of writes. After each event, every acknowledged write must be on

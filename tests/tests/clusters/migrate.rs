@@ -182,7 +182,8 @@ fn compare_memcached(one: &str, other: &str) -> Result<()> {
     Ok(())
 }
 
-/// Copies all keys from one memcached port to another by memcached's own tool, as docs/migrating.md does.
+/// Copies all keys from one memcached port to another by memcached's own tool, as
+/// docs/migrate.md#from-memcached does.
 async fn copy_memcached(from: &str, into: &str) -> Result<()> {
     let script = format!(
         "exec 3<>/dev/tcp/{}; (memcached-tool {from} dump; echo quit) >&3 & grep --count ^STORED <&3",

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Backups share objects, so only changes are sent. A command that adds a backup reads the objects that it
-//! shares, so that it inherits no damage. Decision 28 has the reasons for this layout.
+//! shares, so that it inherits no damage. See docs/design/tools.md#backups-in-object-stores.
 
 mod catalog;
 mod index;

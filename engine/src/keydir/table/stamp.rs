@@ -6,7 +6,7 @@
 //!
 //! A process meets few *prefixes* (the high 36 bits): one for each term, and one more every 268 million
 //! writes. Invariant: a prefix keeps its number while the process runs. A version whose prefix finds no
-//! number has no stamp. Stamps are never stored (docs/decisions/0034-larger-than-memory.md).
+//! number has no stamp. Stamps are never stored (docs/design/storage.md#data-larger-than-memory).
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::LazyLock;

@@ -1,4 +1,5 @@
-//! Records where the writes of a partition are while one of its copies is not in-sync (decision 48).
+//! Records where the writes of a partition are while one of its copies is not in-sync
+//! (docs/design/replication.md#absences).
 //!
 //! A *base* is a copy that was in-sync. Invariant: together with the copies that it *needs*, it has every
 //! write that a primary has published. A primary follows only committed states, so the followers of all these

@@ -1,4 +1,4 @@
-//! Return of a node from a branch of the log that it gave up (decision 25).
+//! Return of a node from a branch of the log that it gave up (docs/design/cluster.md#restored-directories).
 //!
 //! The node's copies have writes that the surviving branch never saw, under terms and assignments that this
 //! branch may have used differently. So each copy keeps the assignment of its own branch, and is unmerged

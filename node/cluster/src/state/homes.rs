@@ -1,4 +1,5 @@
-//! The homes: the partitions of the databases that are kept together, and their sizes (decision 43).
+//! The homes: the partitions of the databases that are kept together, and their sizes
+//! (docs/design/cluster.md#homes).
 //!
 //! Each computation of a ring balances the homes by the sizes in the committed state, so all nodes get the
 //! same ring. Invariant: recording sizes moves no database, except a new one that is still small.

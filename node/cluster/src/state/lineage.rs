@@ -1,4 +1,5 @@
-//! The lineage of a committed state: which coordinator's process committed which epochs (decision 25).
+//! The lineage of a committed state: which coordinator's process committed which epochs
+//! (docs/design/cluster.md#restored-directories).
 //!
 //! A voter that returns from an older copy of its directory can help to commit a second state for an epoch:
 //! the log *forks* into two *branches*. One process commits on one branch only, so two states are of one

@@ -1,4 +1,4 @@
-//! Names of nodes for people (decision 30).
+//! Names of nodes for people (docs/design/cluster.md#names-of-nodes).
 //!
 //! A node has the name that its settings give it, or else `HOST:PORT` of its client port. Both follow from
 //! its announcement, so every node knows the name of every member. A given name has no colon.

@@ -1,6 +1,6 @@
 //! Outdated copies: those of a node that stays down while their partitions have all copies elsewhere
-//! (decision 46). They keep no tombstone from being dropped, so they may hold keys whose deletion no other
-//! node remembers (rule R12).
+//! (docs/design/replication.md#outdated-copies). They keep no tombstone from being dropped, so they may hold
+//! keys whose deletion no other node remembers (rule R12).
 //!
 //! An outdated copy is away, and has a new assignment under which it has received nothing. It stays so when
 //! its node returns, and the node keeps the old records. Only a live primary resumes it, and the node then

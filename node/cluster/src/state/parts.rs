@@ -1,4 +1,5 @@
-//! Parts that the committed state gains from version 2 of the peer protocol on (decision 26).
+//! Parts that the committed state gains from version 2 of the peer protocol on
+//! (docs/design/cluster.md#growth-of-the-state).
 //!
 //! A part is a document with a number, of the cluster or of one member. Its text is one value in bincode. A
 //! build that does not know a number keeps the text as it is, in memory and in its snapshots.

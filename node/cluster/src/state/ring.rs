@@ -10,7 +10,7 @@
 //! 5. each node is first in the list for its weighted share of partitions, rounded up or down;
 //! 6. as few partitions as possible change their first node.
 //!
-//! Each is optimal given those above it; see `docs/decisions/0003-ring-placement.md`. A node without a zone
+//! Each is optimal given those above it; see `docs/design/cluster.md#the-ring`. A node without a zone
 //! is a zone of its own. No input is rejected: without members that hold data the ring stays unchanged.
 
 mod assign;

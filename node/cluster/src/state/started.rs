@@ -1,5 +1,5 @@
-//! The facts that a process commits about its data directory (decision 25). [`super::starts`] and
-//! [`super::branch`] apply them.
+//! The facts that a process commits about its data directory (docs/design/cluster.md#restored-directories).
+//! [`super::starts`] and [`super::branch`] apply them.
 
 use caskade_base::id::{Epoch, Incarnation, NodeId, Partition, Term};
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
 //! The last starts of each member, and the consequences of a data directory that *went back*: its node
-//! started from an older copy of it (decision 25).
+//! started from an older copy of it (docs/design/cluster.md#restored-directories).
 //!
 //! A directory has a *mark*, a counter that grows while its store changes. A node reports a mark only once it
 //! is durable. So a start that finds a lower mark than its node ever reported is from an older copy.

@@ -1,7 +1,7 @@
 //! Cluster time: the clock against which expiries are compared. Pure: readings of clocks are arguments.
 //!
 //! [`ClusterClock`] is one node's estimate of cluster time, [`TimeKeeper`] makes the coordinator's decisions
-//! about it. The rule, its error bound and the proof are in `docs/cluster-time.md`.
+//! about it. The rule, its error bound and the proof are in `docs/protocol.md#cluster-time`.
 //!
 //! Invariants: once set, an estimate never decreases, for any input. It advances by at least 1 - 1/[`SLOWED`]
 //! of the machine's monotonic clock, less 500 ppm. It advances at most 500 ppm faster than that clock, except

@@ -1,4 +1,4 @@
-//! Keeps databases within their limits (docs/decisions/0040-limits-of-databases.md).
+//! Keeps databases within their limits (docs/design/requests.md#eviction).
 //!
 //! [`limits`] follows and changes them. The coordinator runs [`rounds`]: it sends each node a [`message`]
 //! with its allowance and its excess, and gets a count back. The [`budget`] decides these figures. On each

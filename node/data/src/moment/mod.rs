@@ -1,5 +1,5 @@
 //! A *moment*: the state of all partitions at one point in time, for backups and exports
-//! (docs/decisions/0027-one-moment.md).
+//! (docs/design/tools.md#one-moment).
 //!
 //! The entry node takes a moment and serves its reader ([`take`]). Each primary pauses, cuts its partitions
 //! and keeps them readable ([`local`]). [`message`] has what they send each other. Invariant: a moment holds

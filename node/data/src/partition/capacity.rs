@@ -1,4 +1,4 @@
-//! The limits of databases in one partition (docs/decisions/0040-limits-of-databases.md). Pure.
+//! The limits of databases in one partition (docs/design/requests.md#eviction). Pure.
 //!
 //! [`usage`] is what a primary keeps about each limited database, and [`recency`] has the order of use.
 //! The primary's decisions are in [`admit`] for writes, [`count`] for the bytes, and [`evict`] for victims.

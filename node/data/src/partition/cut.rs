@@ -3,7 +3,7 @@
 //!
 //! A cut is what a crash of all nodes would leave if every ordered write were durable. So a transaction over
 //! several partitions may be committed in one cut and only prepared in another: its share then completes that
-//! cut, as it would after the crash (docs/decisions/0027-one-moment.md).
+//! cut, as it would after the crash (docs/design/tools.md#one-moment).
 
 use caskade_base::id::{Partition, Term};
 use caskade_kv::{Share, TransactionId};

@@ -1,5 +1,5 @@
 //! The times in which the primaries of this node order no write, so that all nodes agree on which writes are
-//! before a moment (docs/decisions/0027-one-moment.md).
+//! before a moment (docs/design/tools.md#one-moment).
 //!
 //! Invariant: a pause ends by itself after [`PAUSE_MS_MAX`], and the next one begins at least [`REST_MS`]
 //! after its latest end. So no caller, and no loss of a caller, stops writes for long.

@@ -5,7 +5,7 @@
 //! partition as it was at one moment: every acknowledged write up to there, and nothing else. Invariant: a
 //! page with a digest is of one moment: no write was published while it was read, or it was read under the
 //! partition's lock. Each page names the *horizon*, by which a reader detects that it has missed deletions
-//! (docs/decisions/0018-horizon-of-the-feed.md).
+//! (docs/design/tools.md#the-change-feed).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! The nodes' part in the move of a database into a spare one with the other placement. A *mover* copies the
-//! keys (docs/decisions/0047-moving-databases.md).
+//! keys (docs/design/tools.md#moving-a-database).
 //!
 //! Invariants (rule R28): only the present mover uses the keys of the spare database. Clients get the new
 //! copy only if neither copy has changed since the versions at which the mover found them equal. The pause

@@ -1,7 +1,7 @@
 //! Balances the homes, the partitions of the databases that are kept together, by a local search.
 //!
 //! A home only exchanges its row of the ring with that of a partition that is no home. So each node keeps its
-//! shares of copies and primaries, and no more copies share a zone (decision 43).
+//! shares of copies and primaries, and no more copies share a zone (docs/design/cluster.md#homes).
 //!
 //! A home prefers a primary that leads no other home. Then it prefers the row that adds least to the sum of
 //! the nodes' squared loads, each divided by the node's weight. A move costs extra, so a small gain causes

@@ -11,7 +11,7 @@ use crate::resp::REDIS_VERSION;
 use crate::resp::encoder::Encoder;
 use crate::resp::parser::Args;
 
-/// Memory of the hash index for one key, in bytes (the figure in README.md).
+/// Memory of the hash index for one key, in bytes (docs/performance.md#memory).
 const INDEX_BYTES: i64 = 29;
 /// Bytes of a record on disk in addition to key and value.
 const RECORD_BYTES: i64 = 36;
