@@ -338,8 +338,8 @@ settings! {
     /// partitions, repair and scrubbing. 0: no limit.
     background_bytes_per_s: u64, Size(0..=64 << 30, "bytes a second"), 0, Live;
     /// Slow background work down while the clients' p99 latency exceeds this percentage of its value without
-    /// such work. Compaction still keeps up with writes. Copying that restores redundancy keeps at least 32
-    /// MiB a second, and a node with a damaged file keeps 16. 0: only the rate limits apply.
+    /// such work, but not below 1 MiB a second. Compaction still keeps up with writes. Copying that restores
+    /// redundancy keeps 32 MiB a second, and a node with a damaged file 16. 0: only the rate limits apply.
     background_p99_percent: u64, Int(0..=100_000, "percent"), 200, Live;
     /// Rate limit for all copies of partitions that this node sends, within background_bytes_per_s. 0: no
     /// fixed limit; copying slows down when the clients' latency rises. `caskctl plan throttle` sets another

@@ -33,6 +33,7 @@ const DIFFERENCES: &str = "
 ## Differences from Redis
 
 Check these differences before you move an application. The [limits](limits.md) also differ.
+CLIENT NO-EVICT and MEMORY PURGE do nothing, OBJECT FREQ fails, and LASTSAVE returns the present time.
 ";
 
 const EDGE_CASES_HEAD: &str = "
