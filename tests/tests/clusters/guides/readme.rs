@@ -48,7 +48,7 @@ fn readme_starts_a_cluster_whose_tools_outlive_the_first_node() {
         })
         .await?;
         shell.sees_on_dashboard("casktop", &nodes).await?;
-        ensure!(shell.types("caskctl shell ECHO here").await?.success()? == "here\n");
+        ensure!(shell.types("caskctl ECHO here").await?.success()? == "here\n");
         for of_one_node in ["caskctl ping", "caskctl --addr 7900 status"] {
             let refusal = shell.types(of_one_node).await?.refusal()?;
             ensure!(refusal.contains("cannot connect to 127.0.0.1:7900"), "{refusal}");
@@ -128,7 +128,7 @@ fn node_in_its_own_list_has_the_default_ports_and_a_new_one_leaves_those_that_a_
         let lines = ["caskd", "caskd --data-dir n2 --listen 7910 --peer-listen 9001 --http-listen 0"];
         let mut nodes =
             shell.start_at_once(&lines.map(|line| format!("{line} --bootstrap 7901,9001"))).await?;
-        ensure!(nodes[0].field("peer") == "127.0.0.1:7901", "{}", nodes[0].ready);
+        ensure!(nodes[0].field("resp") == "127.0.0.1:7900", "{}", nodes[0].ready);
         nodes[1].program.kill9()?;
         let third = shell.start("caskd --data-dir n3 --bootstrap 7901")?;
         wait_for_log("has chosen its ports listen=127.0.0.1:7920", STEP_MAX, || third.output())
