@@ -7,9 +7,9 @@ use caskade_tui::model::{Screen, Snapshot};
 
 use super::{common, expect, poll, shown, watched};
 
-/// Returns the words of the line of the overview's table that has this address.
+/// Returns the words of the line of the overview's table that has this address. All columns fit.
 fn cells(snapshot: &Snapshot, addr: &str) -> String {
-    let text = shown(&watched(snapshot, Screen::Overview), 80, 24);
+    let text = shown(&watched(snapshot, Screen::Overview), 240, 24);
     let line = text.lines().find(|line| line.starts_with('│') && line.contains(addr)).unwrap();
     line.trim_matches('│').split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -30,7 +30,10 @@ fn after_the_loss_of_the_majority_dead_nodes_are_silent_and_have_no_figures() {
         row.coordinator = at == 1;
         row.report_age_ms = [Some(300), Some(44_000), Some(44_000), None][at];
     }
-    assert_eq!(cells(&snapshot, "10.0.0.2:7900"), "▲ db2 silent 10.0.0.2:7900 - - - - 25.0% -");
+    assert_eq!(
+        cells(&snapshot, "10.0.0.2:7900"),
+        "▲ db2 silent - - - - - - - - - - - 0.1.0 10.0.0.2:7900 rack-b - - - - - 25.0% 512 - - -"
+    );
     let model = watched(&snapshot, Screen::Overview);
     let text = shown(&model, 80, 24);
     assert!(text.contains("nodes 1/4 up") && text.contains("no majority") && !text.contains('★'), "{text}");
@@ -45,7 +48,11 @@ fn node_that_is_down_has_no_load_and_no_primaries() {
     snapshot.status.members[1].state = "down".into();
     snapshot.nodes.nodes[1].state = "down".into();
     snapshot.nodes.nodes[1].report_age_ms = Some(2500);
-    assert_eq!(cells(&snapshot, "10.0.0.2:7900"), "✖ db2 down 10.0.0.2:7900 - - 824k - 33.3% 1482");
+    assert_eq!(
+        cells(&snapshot, "10.0.0.2:7900"),
+        "✖ db2 down - - - - 2.61 GiB 109 GiB - - 97.5% - - 0.1.0 10.0.0.2:7900 rack-b - - 54.4M 11.0M 208k 33.3% \
+         682 0 1.48M 1482"
+    );
     let model = watched(&snapshot, Screen::Node);
     let text = shown(&model, 200, 50);
     let primaries = text.split_whitespace().skip_while(|word| *word != "primaries").nth(1);
@@ -74,7 +81,10 @@ fn stand_ins_are_called_so_and_count_as_no_complete_copy() {
     let count = snapshot.status.partitions_with_stand_in;
     let ring = watched(&snapshot, Screen::Ring);
     let text = shown(&ring, 80, 24);
-    assert!(text.contains(&format!("1024: {count} with a copy away, {count} with a stand-in ─")), "{text}");
+    assert!(
+        text.contains(&format!("1024 shown: {count} with a copy away, {count} with a stand-in ─")),
+        "{text}"
+    );
     assert!(text.contains("SYNCING STAND-IN"), "{text}");
     expect("ring-stand-ins", &ring);
     let text = shown(&watched(&snapshot, Screen::Overview), 120, 24);
