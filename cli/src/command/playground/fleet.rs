@@ -103,8 +103,10 @@ impl Fleet {
     pub(super) async fn settle(&self) {
         let voters = if self.nodes.len() < 3 { 1 } else { 3 };
         let mut epoch: u64 = 0;
-        let mut changed_at: Instant = Instant::now();
-        while changed_at.elapsed() < SETTLE_MAX {
+        let began: Instant = Instant::now();
+        let mut changed_at: Instant = began;
+        // On an overloaded machine leases expire again and again, so changes alone must not prolong the wait.
+        while changed_at.elapsed() < SETTLE_MAX && began.elapsed() < START_MAX {
             if let Ok(Ok(status)) = tokio::time::timeout(SETTLE_MAX, status(self.plan.first_addr())).await {
                 let unsettled: u32 = status.partitions_moving + status.partitions_under_replicated;
                 if status.plan.is_none() && unsettled == 0 && status.voters.len() >= voters {

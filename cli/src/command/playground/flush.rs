@@ -39,7 +39,7 @@ type Keys = BTreeMap<(u64, Vec<u8>), Content>;
 
 /// Flushes the cluster of these nodes and restores it. Shows each step, and returns the verdict.
 pub(super) async fn flush_and_undo(addrs: &[String], show: impl Fn(String)) -> Verdict {
-    show("reading all keys before FLUSHALL".to_owned());
+    show("checking the history, and reading all keys before FLUSHALL".to_owned());
     let (mut client, before, moment): (Client, Keys, String) = match prepare(addrs).await {
         Ok(prepared) => prepared,
         Err(error) => return Verdict { level: Level::Warning, text: format!("nothing flushed: {error:#}") },
