@@ -44,7 +44,7 @@ const NODES: &[Column<NodeRow>] = &[
     number("WRITE/s", 8, 10, |row| row.bytes_in_per_s, |row| units::bytes(row.bytes_in_per_s)),
     number("READ/s", 8, 11, |row| row.bytes_out_per_s, |row| units::bytes(row.bytes_out_per_s)),
     text("VERSION", 7, 12, |row| row.build.clone()),
-    text("ADDRESS", 20, 13, |row| row.client_addr.clone()),
+    text("ADDRESS", 14, 13, |row| row.client_addr.clone()),
     text("ZONE", 7, 14, |row| or_dash(&row.zone)),
     number("UP", 4, 15, |row| row.uptime_s as f64, |row| units::age(row.uptime_s)),
     number("P50", 7, 16, |row| row.latency_p50_us as f64, |row| units::latency_us(row.latency_p50_us)),
