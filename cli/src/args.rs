@@ -193,7 +193,7 @@ pub(crate) enum AskingCommand {
     /// docs/checks.md explains each check.
     ///
     /// Exit codes: 0 nothing found, or only advice; 1 warnings; 3 errors.
-    #[command(after_help = examples!("doctor", "doctor --all-remedies", "doctor --local"))]
+    #[command(after_help = examples!("doctor --all-remedies", "doctor --local"))]
     Doctor(DoctorArgs),
     /// Prepare an upgrade to the version of this program.
     #[command(after_help = examples!("upgrade check", "--addr db1:7900 upgrade check --json"))]
