@@ -24,8 +24,8 @@ use caskade_transfer::{
 use clap::CommandFactory as _;
 
 use crate::args::{
-    Args, AskingCommand, ClusterCommand, Command, ConfigCommand, DebugCommand, KeyCommand, KeysCommand,
-    LocalCommand, StoreCommand, UpgradeCommand, WholeCommand,
+    Args, AskingCommand, ClusterCommand, Command, ConfigCommand, DebugCommand, DoctorArgs, KeyCommand,
+    KeysCommand, LocalCommand, StoreCommand, UpgradeCommand, WholeCommand,
 };
 use crate::client::Addr;
 use crate::exit::Exit;
@@ -79,7 +79,7 @@ fn concerns_one_node(command: &AskingCommand) -> bool {
     matches!(
         command,
         AskingCommand::Keys(KeysCommand::Ping)
-            | AskingCommand::Doctor { local: true, .. }
+            | AskingCommand::Doctor(DoctorArgs { local: true, .. })
             | AskingCommand::Snapshot(_)
             | AskingCommand::Config { command: ConfigCommand::Set { all: false, .. } }
             | AskingCommand::Config { command: ConfigCommand::Reset { saved: true, .. } }
