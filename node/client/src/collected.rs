@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 
+use crate::address::Address;
 use crate::surroundings::{Stream, Surroundings};
-use crate::target::Address;
 
 /// Beginning of the file, by which it is recognised.
 const MARK: &[u8] = b"{\"caskctl\":";

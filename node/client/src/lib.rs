@@ -5,6 +5,8 @@
 //! [`stream`] opens a connection without the client library. [`scan`] asks for the keys of all nodes.
 //! [`members`] remembers the other nodes of the cluster at the usual address.
 
+mod address;
+mod cluster_id;
 pub mod collected;
 pub mod key_names;
 pub mod login;

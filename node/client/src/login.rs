@@ -19,9 +19,12 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
+use crate::address::Address;
 use crate::stream;
 use crate::surroundings::Surroundings;
-use crate::target::{Address, CONNECTION};
+
+/// Heading of the flags that name a cluster, in the help.
+pub const CONNECTION: &str = "Connection";
 
 impl fmt::Debug for LoginArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -16,14 +16,14 @@ use caskade_api::escape;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, cmd};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::cluster_id::{ask_id, is_id};
 use crate::login::Login;
 use crate::private;
 use crate::slots::OF_STANDALONE;
-use crate::stream::{self, Stream};
+use crate::stream;
 use crate::target::{Address, Target};
 
 /// Name of the file among the user's state.
@@ -34,8 +34,6 @@ const MEMBERS_MAX: usize = 32;
 const REPORT_MAX: Duration = Duration::from_secs(5);
 /// Time by which a silent node may delay a program that has done its work.
 const REMEMBER_MAX: Duration = Duration::from_secs(2);
-/// Bytes of a reply that are read for the cluster id.
-const LINE_BYTES_MAX: usize = 512;
 
 /// The content of the file.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
@@ -139,41 +137,11 @@ async fn first_running(nodes: &[Address], login: &Login) -> Option<Address> {
     }
 }
 
-/// Checks that a new connection leads to a node of this cluster.
-///
-/// # Errors
-/// It leads to another server, or to a node that is still starting.
-pub(crate) async fn confirm(stream: &mut Box<dyn Stream>, cluster: &str) -> io::Result<()> {
-    match ask_id(stream).await? {
-        reply if is_id(&reply, cluster) => Ok(()),
-        reply if reply.contains(STILL_STARTING) => {
-            Err(io::Error::other(escape::line(reply.trim_start_matches('-')).into_owned()))
-        }
-        _ => Err(io::Error::other("the server there is not of the remembered cluster")),
-    }
-}
-
-fn is_id(reply: &str, cluster: &str) -> bool {
-    reply.strip_prefix('+') == Some(cluster)
-}
-
-/// Asks a server for its cluster, which needs no login. Returns the first line of the reply.
-async fn ask_id(stream: &mut Box<dyn Stream>) -> io::Result<String> {
-    stream.write_all(&cmd(OF_STANDALONE).arg("ID").get_packed_command()).await?;
-    stream.flush().await?;
-    // Without a buffer, because the caller continues on the same stream.
-    let mut line: Vec<u8> = Vec::new();
-    while !line.ends_with(b"\n") && line.len() < LINE_BYTES_MAX {
-        line.push(stream.read_u8().await?);
-    }
-    Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use tokio::io::{AsyncBufReadExt as _, BufReader};
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;

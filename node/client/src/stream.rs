@@ -10,10 +10,10 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::address::Address;
+use crate::cluster_id;
 use crate::login::{Login, Tls, crypto};
-use crate::members;
 pub use crate::surroundings::{Stream, Surroundings};
-use crate::target::Address;
 
 /// Connects to a node with the certificates of `login`. Sends no password, and has no time limit.
 ///
@@ -22,7 +22,7 @@ use crate::target::Address;
 pub async fn open(address: &Address, login: &Login) -> io::Result<Box<dyn Stream>> {
     let mut stream: Box<dyn Stream> = connect(address, login).await?;
     if let Some(cluster) = login.cluster() {
-        members::confirm(&mut stream, cluster).await?;
+        cluster_id::confirm(&mut stream, cluster).await?;
     }
     Ok(stream)
 }

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -17,60 +16,12 @@ use clap::error::{ContextKind, ContextValue};
 use redis::{ConnectionAddr, IntoConnectionInfo as _};
 use serde::Deserialize;
 
+pub use crate::address::Address;
+use crate::address::shown;
 use crate::collected::Collected;
+pub use crate::login::CONNECTION;
 use crate::login::{Login, LoginArgs};
 use crate::members;
-
-/// Heading of the flags that name a cluster, in the help.
-pub const CONNECTION: &str = "Connection";
-
-/// Address of a node for clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
-    /// Host name or IP address, without brackets.
-    pub host: String,
-    /// Port.
-    pub port: u16,
-}
-
-impl Address {
-    /// Returns the address at which a node listens for clients by default.
-    pub(crate) fn usual() -> Self {
-        Self { host: "127.0.0.1".to_owned(), port: 7900 }
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
-    }
-}
-
-impl FromStr for Address {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("'{}' is not HOST:PORT, such as 127.0.0.1:7900 or [::1]:7900", shown(text));
-        let (host, port) = text.rsplit_once(':').unwrap_or(("127.0.0.1", text));
-        let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(wrong)?;
-        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let host = bare.or_else(|| (!host.contains([':', '[', ']', '/', '@'])).then_some(host));
-        let host = host.filter(|host| !host.is_empty()).ok_or_else(wrong)?;
-        Ok(Self { host: host.to_owned(), port })
-    }
-}
-
-/// Returns a rejected word of a command line, without the part that may be a login.
-fn shown(word: &str) -> String {
-    let word = &escape::without_logins(word);
-    match word.rsplit_once('@') {
-        Some((_, place)) => format!("***@{}", escape::line(place)),
-        // A comma in a password cuts the URL before its `@`.
-        None if word.starts_with("redis") && word.contains("://") => "***".to_owned(),
-        None => escape::line(word).into_owned(),
-    }
-}
 
 /// Prints an error of the command line without logins and control characters, or the help. Ends the program.
 pub fn exit_with(mut error: clap::Error) -> ! {

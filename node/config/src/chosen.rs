@@ -7,11 +7,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::saved::{Values, parse};
-use super::source::{Problem, Source};
+use super::source::{PORTS_FILE, Problem, Source};
 use super::table::{SETTINGS, Settings};
 
-/// Name of the file in the data directory.
-pub const PORTS_FILE: &str = "ports.toml";
 /// The settings whose ports a node may choose.
 pub const CHOSEN_PORTS: [&str; 3] = ["listen", "peer_listen", "http_listen"];
 /// The settings that show that the operator has planned the node's addresses. `bootstrap_expect` counts the

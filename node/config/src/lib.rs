@@ -24,13 +24,13 @@ mod table;
 mod tests;
 
 pub use args::ServerArgs;
-pub use chosen::{CHOSEN_PORTS, PORTS_FILE};
+pub use chosen::CHOSEN_PORTS;
 pub use command_line::CommandLine;
 pub use kind::{ClientCertificates, Hidden, LogFormat, PairTakeover, Redirect};
 pub use reached::{HostName, ReachedAt};
 pub use render::{changed, pairs, render, render_json};
 pub use saved::{SAVED_FILE, Saved};
-pub use source::{Problem, Source};
+pub use source::{PORTS_FILE, Problem, Source};
 pub use table::{Changes, HISTORY_BYTES_MAX, HISTORY_KEEP_S_MAX, SETTINGS, Setting, Settings};
 
 /// Result of [`load`].

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
+/// Name of the file in the data directory that keeps the ports that a node has chosen.
+pub const PORTS_FILE: &str = "ports.toml";
+
 /// Source of a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Source {
@@ -36,7 +39,7 @@ impl fmt::Display for Source {
             Self::Variable(name) => f.write_str(name),
             Self::Flag(flag) => f.write_str(flag),
             Self::Cluster => f.write_str("state of the cluster"),
-            Self::Chosen => write!(f, "chosen by the node, kept in {}", super::PORTS_FILE),
+            Self::Chosen => write!(f, "chosen by the node, kept in {PORTS_FILE}"),
         }
     }
 }

@@ -21,6 +21,7 @@ mod bugs;
 pub(crate) mod claim;
 pub(crate) mod client_port;
 mod clocks;
+mod counters;
 mod crashes;
 mod event_file;
 mod events;

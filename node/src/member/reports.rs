@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Member;
+use super::counters::Counters;
 use super::original::has_moved;
-use super::row::Counters;
 
 /// Time between two reports in a small cluster.
 const INTERVAL_MS: u64 = 1000;

@@ -7,15 +7,8 @@ use caskade_api::pressure::Pressure;
 use caskade_engine::slots::all_partitions;
 use caskade_frontend::stats::Snapshot;
 
+use super::counters::Counters;
 use super::{BUILD, Member};
-
-/// This node's counters at one time of the monotonic clock. Rates are the difference of two.
-pub(super) struct Counters {
-    pub(super) at_ms: u64,
-    clients: Snapshot,
-    /// `None` in a simulation, whose nodes share a process and must send the same bytes in every run.
-    cpu_time: Option<Duration>,
-}
 
 impl Member {
     pub(super) fn counters(&self) -> Counters {

@@ -50,8 +50,8 @@ fn node_that_is_down_has_no_load_and_no_primaries() {
     snapshot.nodes.nodes[1].report_age_ms = Some(2500);
     assert_eq!(
         cells(&snapshot, "10.0.0.2:7900"),
-        "✖ db2 down - - - - 2.61 GiB 109 GiB - - 97.5% - - 0.1.0 10.0.0.2:7900 rack-b - - 54.4M 11.0M 208k 33.3% \
-         682 0 1.48M 1482"
+        "✖ db2 down - - - - 2.61 GiB 109 GiB - - 97.5% - - 0.1.0 10.0.0.2:7900 rack-b - - 54.4M 11.0M 208k \
+         33.3% 682 0 1.48M 1482"
     );
     let model = watched(&snapshot, Screen::Node);
     let text = shown(&model, 200, 50);
