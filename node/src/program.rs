@@ -422,11 +422,16 @@ async fn prepare(settings: Settings, command_line: CommandLine, reload: &Reload)
         return Err(preflight::reject(checks, &checked, &[], command_line).await.into());
     };
     reload.set_security(security.clone());
+    let has_checked_ports: bool = checked.listen == settings.listen;
     let remaining = async move { preflight::finish(checks, &checked, command_line).await };
-    if !chosen_ports::are_to_choose(&settings) {
+    if has_checked_ports {
         return Ok(Prepared { settings, security, secret: remaining.boxed_local(), chosen: None });
     }
+    // Before any port opens, so that a directory in use is reported, and not the ports of its node.
     let secret: Option<ClusterSecret> = remaining.await?;
+    if !chosen_ports::are_to_choose(&settings) {
+        return Ok(Prepared { settings, security, secret: ok(secret).boxed_local(), chosen: None });
+    }
     let (settings, clients): (Settings, TcpListener) =
         chosen_ports::choose(&settings, secret.clone()).await?;
     Ok(Prepared { settings, security, secret: ok(secret).boxed_local(), chosen: Some(clients) })
