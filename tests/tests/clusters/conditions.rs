@@ -48,9 +48,12 @@ async fn wait_shown(cluster: &Cluster, node: usize, state: &str, condition: &str
             let row = row(cluster, table, name).await?;
             ensure!(row[0] == condition, "{table}: {row:?}");
         }
-        let screen = overview(cluster).await?;
-        let is_it = |line: &str| [name, condition, &addr].iter().all(|part| line.contains(part));
-        ensure!(screen.lines().any(is_it), "{screen}");
+        // Only a wide screen has room for the address.
+        for (size, parts) in [("80x24", &[name, condition][..]), ("200x24", &[name, condition, &addr])] {
+            let screen = run(command("casktop", cluster, &["--once", "--size", size])?).await?.success()?;
+            let is_it = |line: &str| parts.iter().all(|part| line.contains(part));
+            ensure!(screen.lines().any(is_it), "{screen}");
+        }
         let status: Status = serde_json::from_str(&ctl(cluster, &["--json", "status"]).await?.success()?)?;
         let member = status.members.iter().find(|member| member.name == name).context("no such member")?;
         ensure!(member.state == state && member.condition == condition, "{member:?}");

@@ -43,7 +43,7 @@ fn ignored_settings_are_named_and_keys_and_moves_are_shown_as_clients_know_them(
             shows(cluster, &["config", "get", name], "state of the cluster").await?;
         }
         client.ask::<()>(cmd("HSET").arg("hash").arg(Vec::from_iter(0..40_000))).await?;
-        shows(cluster, &["nodes", "--json"], "\"keys\":1}").await?;
+        shows(cluster, &["nodes", "--json"], "\"keys\":1,").await?;
         let words = ["database", "together", "0", "--move"];
         eventually("the move", SOON, async || caskctl(cluster.node(0)?, &words).await?.success()).await?;
         shows(cluster, &["events"], "the move of database 0 has ended: it is kept together").await?;
