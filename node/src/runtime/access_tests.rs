@@ -9,8 +9,8 @@ use clap::{Args as _, Command, FromArgMatches as _};
 type Effect = fn(&Settings) -> bool;
 
 /// The access settings that `--help` has under another heading than "Security".
-const ELSEWHERE: [&str; 4] =
-    ["sentinel_open", "http_token", "cluster_secret_file", "cluster_second_secret_file"];
+const ELSEWHERE: [&str; 5] =
+    ["requirepass", "sentinel_open", "http_token", "cluster_secret_file", "cluster_second_secret_file"];
 
 /// A setting, flags, and the effect. `FILE` has a default user with the password `old`.
 const EFFECTS: [(&str, &str, Effect); 9] = [
