@@ -10,7 +10,7 @@ use crate::host::Host;
 
 /// Files that start tasks and threads, and how many starts each has. Every start is a part, contained, or of
 /// a task whose end nothing depends on.
-const STARTS: [(&str, usize); 15] = [
+const STARTS: [(&str, usize); 16] = [
     ("engine/src/log/mod.rs", 1),
     ("engine/src/merge/background.rs", 1),
     ("node/frontend/src/http/mod.rs", 1),
@@ -24,7 +24,8 @@ const STARTS: [(&str, usize); 15] = [
     ("node/config/src/logging/mod.rs", 1),
     ("node/cluster/src/net/link.rs", 1),
     ("node/cluster/src/net/swarm.rs", 3),
-    ("node/src/program.rs", 8),
+    ("node/src/program.rs", 3),
+    ("node/src/program/ports.rs", 5),
     ("node/base/src/supervise/mod.rs", 0),
     ("node/cluster/src/topology/log_store.rs", 1),
     ("node/cluster/src/topology/mod.rs", 2),
