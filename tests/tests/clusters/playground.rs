@@ -125,6 +125,7 @@ fn samples_come_with_the_dashboard_only_and_leave_the_keys_of_a_user_alone() {
         for is_first in [true, false] {
             let mut playground = Playground::start(&ip, &kept)?;
             playground.writes_go_on().await?;
+            playground.press("F", "nothing flushed: --keep").await?;
             let mut client = Client::connect(&addr).await?;
             for (key, value) in own {
                 ensure!(client.get(key).await?.as_deref() == Some(value), "{key} was replaced");

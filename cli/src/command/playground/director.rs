@@ -134,6 +134,9 @@ impl Director<'_> {
     }
 
     fn begin_flush(&mut self) -> String {
+        if self.fleet.folder.is_kept() {
+            return "nothing flushed: --keep may hold your data; try F without it".to_owned();
+        }
         if self.outage.is_some() {
             return "nothing flushed: wait until every key serves again".to_owned();
         }
@@ -148,14 +151,10 @@ impl Director<'_> {
         "F runs FLUSHALL, then: caskctl restore --prefix '' --at TIME --yes".to_owned()
     }
 
-    /// Completes a running undo if the data are kept, and prints the last verdict in full.
+    /// Ends a running undo, and prints the last verdict in full.
     async fn finish(mut self) {
-        if let Some(flush) = self.flush.take().filter(|flush| !flush.is_finished()) {
-            if self.fleet.folder.is_kept() {
-                note("waiting until the flush is undone");
-            } else {
-                flush.abort();
-            }
+        if let Some(flush) = self.flush.take() {
+            flush.abort();
             let _ = flush.await;
         }
         if let Some(verdict) = self.verdict.borrow().as_ref().filter(|verdict| verdict.level != Level::Busy) {
@@ -288,7 +287,7 @@ impl Director<'_> {
         let (redis_cli, _) = self.fleet.plan.clients();
         match self.began.elapsed().as_secs() / NOTICE_FOR.as_secs() % 7 {
             0 => "try K: it kills a node under load, and measures the failover".to_owned(),
-            1 => "try F: it deletes all keys with FLUSHALL, and restores them".to_owned(),
+            1 if !self.fleet.folder.is_kept() => "try F: it deletes all keys with FLUSHALL, and restores them".to_owned(),
             2 => "try : and Tab for commands on a ranking, a queue and sessions".to_owned(),
             3 => "try A, then 3: a new node takes over its share of the ring".to_owned(),
             4 => "try 9, then / user:* to browse sample keys and their history".to_owned(),

@@ -1,7 +1,7 @@
 //! The playground's key F: runs FLUSHALL, undoes it with `caskctl restore`, and compares every key.
 //!
 //! The keys that are read before the flush serve only the comparison: they return from the nodes' history.
-//! Rejects a flush that this history could not undo, because a kept directory may hold a user's data.
+//! Rejects a flush that this history could not undo, and one that would drop another client's writes.
 
 use std::collections::BTreeMap;
 use std::process::{Output, Stdio};
@@ -83,6 +83,8 @@ async fn prepare(addrs: &[String]) -> anyhow::Result<(Client, Keys, String)> {
     while client.time_ms().await? < moment_ms + MARGIN_MS {
         tokio::time::sleep(CHECK_EVERY).await;
     }
+    let (later, now_ms): (Keys, u64) = read_all(&mut client).await?;
+    ensure!(is_unchanged(&keys, &later, now_ms), "another client is writing; stop it, and press F again");
     Ok((client, keys, format!("{}Z", date_and_time(moment_ms).replace(' ', "T"))))
 }
 
@@ -144,13 +146,18 @@ async fn read_all(client: &mut Client) -> anyhow::Result<(Keys, u64)> {
     Ok((keys, client.time_ms().await?))
 }
 
+fn unexpired(keys: &Keys, now_ms: u64) -> impl Iterator<Item = (&(u64, Vec<u8>), &Content)> {
+    keys.iter().filter(move |(_, (_, expiry_ms))| !u64::try_from(*expiry_ms).is_ok_and(|at| at <= now_ms))
+}
+
+fn is_unchanged(before: &Keys, after: &Keys, now_ms: u64) -> bool {
+    unexpired(before, now_ms).eq(unexpired(after, now_ms))
+}
+
 /// Counts the keys that have their former value and expiry again. Keys that have expired by now do not count.
 fn compare(before: &Keys, after: &Keys, now_ms: u64, took: Duration) -> Verdict {
-    let has_expired =
-        |expiry_ms: i64| -> bool { u64::try_from(expiry_ms).is_ok_and(|at_ms| at_ms <= now_ms) };
-    let due = || before.iter().filter(|(_, (_, expiry_ms))| !has_expired(*expiry_ms));
-    let all: u64 = due().count() as u64;
-    let back: u64 = due().filter(|&(key, content)| after.get(key) == Some(content)).count() as u64;
+    let all: u64 = unexpired(before, now_ms).count() as u64;
+    let back: u64 = unexpired(before, now_ms).filter(|&(key, it)| after.get(key) == Some(it)).count() as u64;
     Verdict {
         level: if back == all { Level::Good } else { Level::Bad },
         text: format!(
@@ -168,6 +175,15 @@ mod tests {
 
     fn keys(all: &[(&str, &str, i64)]) -> Keys {
         all.iter().map(|&(name, value, expiry_ms)| ((0, name.into()), (value.into(), expiry_ms))).collect()
+    }
+
+    #[test]
+    fn every_write_counts_as_a_change_and_an_expiry_does_not() {
+        let before = keys(&[("a", "1", -1), ("b", "1", 500)]);
+        assert!(is_unchanged(&before, &keys(&[("a", "1", -1)]), 500));
+        for after in [&[("a", "2", -1)][..], &[("a", "1", 900)], &[], &[("a", "1", -1), ("c", "1", -1)]] {
+            assert!(!is_unchanged(&before, &keys(after), 500), "{after:?}");
+        }
     }
 
     #[test]
