@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use caskade_api::Status;
 use redis::cmd;
 
 use crate::client::info::Info;
 use crate::client::{Addr, Client};
+use crate::members;
 use crate::output::Output;
 
 /// The settings that decide it: the first in Caskade, the others in Redis.
@@ -82,8 +82,7 @@ fn of_settings(settings: &BTreeMap<String, String>) -> Durability {
 }
 
 async fn copies_of_caskade(client: &mut Client) -> Option<String> {
-    let answer: String = client.question(&cmd("CASK.STATUS")).await.ok()?;
-    Some(match client.read::<Status>(&answer).ok()?.copies_now {
+    Some(match members::status(client).await.ok()?.copies_now {
         1 => "1 copy of each key".to_owned(),
         copies => format!("{copies} copies of each key"),
     })
