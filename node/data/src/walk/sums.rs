@@ -29,14 +29,6 @@ impl Walker {
         Ok(self.sum_of_partitions(Reach::Cluster, Counted::Live).await?.0)
     }
 
-    /// Returns the number of keys that have an expiry.
-    ///
-    /// # Errors
-    /// As [`Walker::count`].
-    pub async fn count_expiring(&self) -> Result<u64, Failure> {
-        Ok(self.sum_of_partitions(Reach::Cluster, Counted::Expiring).await?.0)
-    }
-
     /// Returns the numbers of the keys of each stored database that has any.
     ///
     /// # Errors
