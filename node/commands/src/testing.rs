@@ -116,5 +116,6 @@ pub fn shown(reply: &Reply) -> String {
             let pairs = pairs.iter().map(|(name, value)| format!("{}: {}", shown(name), shown(value)));
             format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
         }
+        Reply::Boolean(_) | Reply::BigNumber(_) | Reply::Verbatim(_) => format!("{reply:?}"),
     }
 }

@@ -146,7 +146,7 @@ impl Stamped {
     }
 }
 
-/// The reply of a command, in the types of RESP3. The front end encodes them for RESP2 as Redis does.
+/// The reply of a command or script, in the types of RESP3. The front end encodes them for RESP2 as Redis does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// A status, such as `OK`.
@@ -173,11 +173,22 @@ pub enum Reply {
     Pairs(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<(Reply, Reply)>),
     /// Names with values: a map in RESP3, arrays of two in RESP2, as XREAD replies.
     Keyed(#[serde(deserialize_with = "crate::nesting::bounded")] Vec<(Reply, Reply)>),
+    /// True or false. Only scripts create this and the next types, so no peer receives them.
+    Boolean(bool),
+    /// An integer of any size, as decimal digits.
+    BigNumber(Bytes),
+    /// A format of three letters, and a text.
+    Verbatim(Box<[Bytes; 2]>),
 }
 
 impl Reply {
+    /// Creates an error; `text` begins with the code.
+    pub fn error(text: impl Into<String>) -> Self {
+        Self::Error(text.into().into())
+    }
+
     /// Returns its bytes in memory.
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let mut room = usize::MAX;
         self.fits(&mut room);
         usize::MAX - room
@@ -198,7 +209,8 @@ impl Reply {
     /// Takes its bytes from `room`, and returns whether any are left.
     fn fits(&self, room: &mut usize) -> bool {
         let own = match self {
-            Self::Status(text) | Self::Error(text) | Self::Bulk(text) => text.len(),
+            Self::Status(text) | Self::Error(text) | Self::Bulk(text) | Self::BigNumber(text) => text.len(),
+            Self::Verbatim(texts) => texts.iter().map(Bytes::len).sum(),
             Self::Decimal(digits) => digits.len(),
             _ => 0,
         };

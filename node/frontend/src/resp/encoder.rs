@@ -103,13 +103,6 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    pub(super) fn double(&mut self, number: f64) {
-        match number.is_nan() {
-            true => self.decimal("nan"),
-            false => self.decimal(&caskade_commands::double::print(number)),
-        }
-    }
-
     /// Appends a decimal number, a double in RESP3.
     pub(super) fn decimal(&mut self, digits: &str) {
         self.number_text(b',', digits);

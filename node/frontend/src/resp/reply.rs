@@ -338,11 +338,6 @@ fn encode_length(meta: Option<Meta>, to: &mut Encoder<'_>, tally: &mut Tally) {
 /// Writes an error reply, and counts it.
 pub(super) fn write_error(text: &[u8], to: &mut Encoder<'_>, tally: &mut Tally) {
     tally.failures = tally.failures.saturating_add(is_failure(text).into());
-    write_error_of_script(text, to, tally);
-}
-
-/// Writes an error reply whose text a script has chosen. It reports no failure of the node.
-pub(super) fn write_error_of_script(text: &[u8], to: &mut Encoder<'_>, tally: &mut Tally) {
     tally.count_error(text);
     to.error(text);
 }
@@ -359,6 +354,9 @@ pub(super) fn encode_reply(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tall
         Reply::Integer(number) => to.integer(*number),
         Reply::Bulk(text) => to.bulk(text),
         Reply::Decimal(digits) => to.decimal(digits),
+        Reply::Boolean(is) => to.boolean(*is),
+        Reply::BigNumber(digits) => to.big_number(&String::from_utf8_lossy(digits)),
+        Reply::Verbatim(texts) => to.verbatim(&texts[0], &texts[1]),
         Reply::Null => to.null(),
         Reply::NullArray => to.null_array(),
         Reply::Array(replies) => {

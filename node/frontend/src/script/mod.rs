@@ -28,33 +28,12 @@ mod structs;
 mod values;
 mod views;
 
-use bytes::Bytes;
+pub(crate) use caskade_kv::Reply;
 
 pub(crate) use self::habits::{Habit, Habits};
 pub(crate) use self::interpreter::{Interpreter, Program, Registered, Script};
 pub(crate) use self::run::Watch;
 pub(crate) use self::values::Argument;
-
-/// A reply to a command, or of a script.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Reply {
-    /// A status such as `OK`.
-    Status(Bytes),
-    /// An error; its text begins with the code.
-    Error(Bytes),
-    Integer(i64),
-    Bulk(Bytes),
-    Null,
-    Array(Vec<Self>),
-    /// Types of RESP3.
-    Boolean(bool),
-    Double(f64),
-    BigNumber(Bytes),
-    /// A text with its format, of three letters.
-    Verbatim(Bytes, Bytes),
-    Map(Vec<(Self, Self)>),
-    Set(Vec<Self>),
-}
 
 /// Reason why a script had no effect: the text of an error reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,13 +54,6 @@ impl Void {
     /// Returns whether an operator has ended the script.
     pub(crate) fn is_killed(&self) -> bool {
         self.0 == run::KILLED
-    }
-}
-
-impl Reply {
-    /// Creates an error reply; `text` begins with the code.
-    pub(crate) fn error(text: impl Into<String>) -> Self {
-        Self::Error(text.into().into())
     }
 }
 

@@ -7,6 +7,7 @@
 use std::ffi::{CStr, c_int};
 
 use bytes::Bytes;
+use caskade_commands::double;
 use mlua::ffi::{self, lua_State};
 use mlua::{Lua, Value};
 
@@ -141,13 +142,14 @@ impl Conversion<'_> {
         }
         if let Some(at) = self.field(table, Field::Double, ffi::LUA_TNUMBER) {
             // SAFETY: that place has a number.
-            return Some(Reply::Double(unsafe { ffi::lua_tonumber(self.state, at) }));
+            let number: f64 = unsafe { ffi::lua_tonumber(self.state, at) };
+            return Some(Reply::Decimal(if number.is_nan() { "nan".into() } else { double::print(number) }));
         }
         if let Some(digits) = self.text(table, Field::BigNumber) {
             return Some(Reply::BigNumber(digits));
         }
         let verbatim = self.field(table, Field::Verbatim, ffi::LUA_TTABLE)?;
-        Some(Reply::Verbatim(self.text(verbatim, Field::Format)?, self.text(verbatim, Field::Text)?))
+        Some(Reply::Verbatim([self.text(verbatim, Field::Format)?, self.text(verbatim, Field::Text)?].into()))
     }
 
     /// Converts a map, a set, or the elements of an array up to the first that is missing.

@@ -150,26 +150,25 @@ unsafe fn push_table(state: *mut lua_State, elements: usize) {
 }
 
 /// Returns the field of the table in which a script gets a reply of this type.
-fn field_of(reply: &Reply) -> Option<&'static CStr> {
+fn field_of(reply: &Reply, resp3: bool) -> Option<&'static CStr> {
     Some(match reply {
         Reply::Status(_) => c"ok",
         Reply::Error(_) => c"err",
-        Reply::Double(_) => c"double",
+        _ if !resp3 => return None,
+        Reply::Decimal(_) => c"double",
         Reply::BigNumber(_) => c"big_number",
-        Reply::Verbatim(..) => c"verbatim_string",
-        Reply::Map(_) => c"map",
+        Reply::Verbatim(_) => c"verbatim_string",
+        Reply::Map(_) | Reply::Keyed(_) => c"map",
         Reply::Set(_) => c"set",
-        Reply::Integer(_) | Reply::Bulk(_) | Reply::Null | Reply::Array(_) | Reply::Boolean(_) => {
-            return None;
-        }
+        _ => return None,
     })
 }
 
-/// Pushes the reply to a command. In RESP2 null is `false`.
+/// Pushes the reply to a command, in the types of the script's protocol. In RESP2 null is `false`.
 unsafe fn push_reply(state: *mut lua_State, reply: &Reply, resp3: bool) {
     // SAFETY: the caller has a free place, and may raise errors. Each table makes room for its elements.
     unsafe {
-        let field = field_of(reply);
+        let field = field_of(reply, resp3);
         if field.is_some() {
             push_table(state, 0);
         }
@@ -178,25 +177,19 @@ unsafe fn push_reply(state: *mut lua_State, reply: &Reply, resp3: bool) {
                 push_text(state, text)
             }
             Reply::Integer(number) => ffi::lua_pushnumber(state, *number as f64),
-            Reply::Double(number) => ffi::lua_pushnumber(state, *number),
-            Reply::Null if resp3 => ffi::lua_pushnil(state),
-            Reply::Null => ffi::lua_pushboolean(state, 0),
+            Reply::Decimal(digits) if resp3 => ffi::lua_pushnumber(state, digits.parse().unwrap_or(f64::NAN)),
+            Reply::Decimal(digits) => push_text(state, digits.as_bytes()),
+            Reply::Null | Reply::NullArray if resp3 => ffi::lua_pushnil(state),
+            Reply::Null | Reply::NullArray => ffi::lua_pushboolean(state, 0),
             Reply::Boolean(is) => ffi::lua_pushboolean(state, (*is).into()),
-            Reply::Array(replies) => {
-                push_table(state, replies.len());
-                for (reply, index) in replies.iter().zip(1..=c_int::MAX) {
-                    push_reply(state, reply, resp3);
-                    ffi::lua_rawseti_(state, -2, index);
+            Reply::Verbatim(texts) => {
+                push_table(state, 0);
+                for (text, name) in texts.iter().zip([c"format", c"string"]) {
+                    push_text(state, text);
+                    ffi::lua_setfield(state, -2, name.as_ptr());
                 }
             }
-            Reply::Verbatim(format, text) => {
-                push_table(state, 0);
-                push_text(state, format);
-                ffi::lua_setfield(state, -2, c"format".as_ptr());
-                push_text(state, text);
-                ffi::lua_setfield(state, -2, c"string".as_ptr());
-            }
-            Reply::Map(pairs) => {
+            Reply::Map(pairs) | Reply::Keyed(pairs) if resp3 => {
                 push_table(state, 0);
                 for (name, value) in pairs {
                     push_reply(state, name, resp3);
@@ -204,7 +197,7 @@ unsafe fn push_reply(state: *mut lua_State, reply: &Reply, resp3: bool) {
                     ffi::lua_rawset(state, -3);
                 }
             }
-            Reply::Set(replies) => {
+            Reply::Set(replies) if resp3 => {
                 push_table(state, 0);
                 for reply in replies {
                     push_reply(state, reply, resp3);
@@ -212,9 +205,32 @@ unsafe fn push_reply(state: *mut lua_State, reply: &Reply, resp3: bool) {
                     ffi::lua_rawset(state, -3);
                 }
             }
+            Reply::Array(replies) | Reply::Set(replies) => {
+                push_array(state, replies.len(), |at| push_reply(state, &replies[at], resp3));
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
+                let flat = |at: usize| push_reply(state, [&pairs[at / 2].0, &pairs[at / 2].1][at % 2], resp3);
+                if resp3 || matches!(reply, Reply::Keyed(_)) {
+                    push_array(state, pairs.len(), |pair| push_array(state, 2, |at| flat(2 * pair + at)));
+                } else {
+                    push_array(state, 2 * pairs.len(), flat);
+                }
+            }
         }
         if let Some(field) = field {
             ffi::lua_setfield(state, -2, field.as_ptr());
+        }
+    }
+}
+
+/// Pushes an array. `push` pushes the element with an index from 0; being `Copy`, it has no destructor.
+unsafe fn push_array(state: *mut lua_State, count: usize, push: impl Fn(usize) + Copy) {
+    // SAFETY: as in `push_reply`.
+    unsafe {
+        push_table(state, count);
+        for (at, index) in (0..count).zip(1..=c_int::MAX) {
+            push(at);
+            ffi::lua_rawseti_(state, -2, index);
         }
     }
 }
@@ -309,8 +325,8 @@ mod tests {
             Reply::Array(vec![
                 deep,
                 Reply::Status(text(3)),
-                Reply::Verbatim(text(4), text(5)),
-                Reply::Double(0.5),
+                Reply::Verbatim([text(4), text(5)].into()),
+                Reply::Keyed(vec![(Reply::Bulk(text(6)), Reply::Decimal("0.5".into()))]),
                 Reply::Null,
                 Reply::Bulk(Bytes::copy_from_slice(args[1].bytes())),
             ])
@@ -318,7 +334,7 @@ mod tests {
     }
 
     /// Returns the reply of a script that uses all functions, with so many free bytes.
-    fn run_within(room: usize) -> mlua::Result<String> {
+    fn run_within(room: usize, resp3: bool) -> mlua::Result<String> {
         let lua = Lua::new_with(mlua::StdLib::NONE, mlua::LuaOptions::new())?;
         let script = "local call, try, pack, keys, args = ... \
             return call(keys[1], 7)[6] .. try('fail').err .. pack.unpack(args[1])[1].a \
@@ -330,6 +346,7 @@ mod tests {
         let text = Bytes::from("ERR some text".to_owned());
         let watch = Arc::new(Watch::new(Instant::now() + Duration::from_secs(3600)));
         lua.set_app_data(Run::new(Some(Box::new(AllTypes(text.clone()))), &watch, usize::MAX));
+        lua.app_data_mut::<Run>().unwrap().resp3 = resp3;
         let run = || {
             let (keys, args) = lists(
                 &lua,
@@ -352,8 +369,11 @@ mod tests {
     /// Nothing is collected, and no allocation is smaller than a step. So each is the first to fail in turn.
     #[test]
     fn each_failed_allocation_is_an_error_and_skips_no_destructor() {
-        let errors = Vec::from_iter((0..1 << 20).step_by(8).map_while(|room| run_within(room).err()));
-        assert!((500..1 << 17).contains(&errors.len()), "{}", errors.len());
+        let errors = [false, true].map(|resp3| {
+            Vec::from_iter((0..1 << 20).step_by(8).map_while(|room| run_within(room, resp3).err()))
+        });
+        assert!(errors.iter().all(|errors| (500..1 << 17).contains(&errors.len())));
+        let errors = errors.concat();
         assert!(
             errors
                 .iter()

@@ -326,7 +326,7 @@ impl Command {
 /// Appends all numbers of a reply; `None` if it has anything else.
 fn flatten(reply: &Reply, numbers: &mut Vec<u64>) -> Option<()> {
     match reply {
-        Reply::Error(_) => return None,
+        Reply::Error(_) | Reply::Boolean(_) | Reply::BigNumber(_) | Reply::Verbatim(_) => return None,
         Reply::Status(_) | Reply::Null | Reply::NullArray => {}
         Reply::Integer(number) => numbers.push(number.cast_unsigned()),
         Reply::Decimal(digits) => numbers.push(digits.parse().ok()?),

@@ -203,7 +203,7 @@ impl Calls {
 
     /// Runs a pure command without its handler. Returns `None`, and does nothing, if the command has to be
     /// checked in detail, shown or tracked.
-    fn call_directly(&mut self, args: &[Argument<'_>], protocol: Protocol) -> Option<Reply> {
+    fn call_directly(&mut self, args: &[Argument<'_>]) -> Option<Reply> {
         let command = self.table.by_name(args.first()?.bytes())?;
         let (server, client) = (&self.server, &self.client);
         let is_plain = command.is_pure()
@@ -221,7 +221,7 @@ impl Calls {
         let workspace = &mut *self.workspace.lock();
         call.seed = workspace.random();
         Some(match workspace.execute(call.into()) {
-            Ok(Outcome::Reply(reply)) => reply_tree::of_call(reply, protocol),
+            Ok(Outcome::Reply(reply)) => reply,
             Ok(_) => error(&Failure::from(ActionError::Impossible).into()),
             Err(failure) => error(&failure.into()),
         })
@@ -251,7 +251,7 @@ impl Calls {
             Part::Waits(What::One(
                 Ticket::Ready(Ok(Outcome::Reply(reply))),
                 Shape::ReadingCall | Shape::WritingCall,
-            )) => Ok(reply_tree::of_call(reply, protocol)),
+            )) => Ok(reply),
             Part::Waits(what) => {
                 what.encode(&mut Encoder::new(&mut out, protocol), &mut self.tally);
                 Ok(reply_tree::parse(&out))
@@ -323,7 +323,7 @@ impl Commands for Arc<Mutex<Calls>> {
             return error(&calls.refuse(text));
         }
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        let reply = calls.call_directly(args, protocol).unwrap_or_else(|| {
+        let mut reply = calls.call_directly(args).unwrap_or_else(|| {
             let (owned, counted) = (OwnedArgs::of(args.iter().map(Argument::bytes)), calls.tally);
             let args = owned.as_args();
             let reply = calls.check(args).and_then(|command| calls.call(command, args, protocol));
@@ -334,7 +334,9 @@ impl Commands for Arc<Mutex<Calls>> {
             }
             reply
         });
-        if let Reply::Error(text) = &reply {
+        if let Reply::Error(text) = &mut reply {
+            // As on the wire, an error is one line.
+            *text = text.iter().map(|byte| if b"\r\n".contains(byte) { b' ' } else { *byte }).collect();
             calls.count_caught(Some(text.clone()));
         }
         reply

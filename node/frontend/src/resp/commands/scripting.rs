@@ -24,10 +24,9 @@ use super::context::{Context, Handled, Later, Reply as Handle, Within, later};
 use super::errors::{integer, syntax_error};
 use super::other_nodes;
 use crate::monitor::ScriptLines;
-use crate::resp::encoder::Protocol;
+use crate::resp::encoder::{Encoder, Protocol};
 use crate::resp::parser::Args;
-use crate::resp::reply::Refusal;
-use crate::resp::reply_tree;
+use crate::resp::reply::{Refusal, encode_reply};
 use crate::resp::scripts::{Call, SHORT_RUN};
 use crate::resp::state::ServerState;
 use crate::script::{Habit, Program, Reply, Script, Void};
@@ -233,7 +232,7 @@ pub(super) fn start(
     context.client.calls = Some(calls);
     let Some(ticket) = pending else {
         called.record(server.plane.monitors());
-        reply_tree::encode(&reply, &mut context.to, context.tally);
+        encode_result(&reply, &mut context.to, context.tally);
         return Ok(Handle::Written);
     };
     if context.client.order.is_total && !matches!(ticket, Ticket::Waiting { ordered: true, .. }) {
@@ -349,7 +348,7 @@ impl Body for Deferred {
                 true => void.into(),
                 false => abort(&mut workspace.lock(), void.into()),
             });
-            let tree_bytes = reply.as_ref().map_or(0, reply_tree::memory_bytes);
+            let tree_bytes = reply.as_ref().map_or(0, Reply::bytes) as u64;
             let mut calls = job.calls.lock();
             let (reply, mut workspace) =
                 (encode(reply.map(|reply| (reply, calls.tally)), job.protocol), workspace.lock());
@@ -369,9 +368,16 @@ fn encode(done: Result<(Reply, Tally), Refusal>, protocol: Protocol) -> Later {
     encoded(protocol, |to, tally| {
         let (reply, counted) = done?;
         tally.merge(Tally { failures: 0, ..counted });
-        reply_tree::encode(&reply, to, tally);
+        encode_result(&reply, to, tally);
         Ok(())
     })
+}
+
+/// A program chooses the texts of its errors, so they count as no failures of the node.
+fn encode_result(reply: &Reply, to: &mut Encoder<'_>, tally: &mut Tally) {
+    let failures = tally.failures;
+    encode_reply(reply, to, tally);
+    tally.failures = failures;
 }
 
 /// A program that was called, and its commands.
