@@ -142,7 +142,16 @@ impl Leaf {
 
     /// Searches items in any order.
     pub(super) fn find(&self, key: &[u8]) -> Option<usize> {
-        self.starts.iter().position(|start| self.key_at(*start as usize) == key)
+        let page: &[u8] = &self.bytes;
+        self.starts.iter().position(|start| match page[*start as usize..] {
+            // Names mostly differ in their length or last byte, which is known without decoding the item.
+            [len @ 1..0x80, ..0x80, ref rest @ ..] => {
+                usize::from(len) == key.len()
+                    && rest.get(key.len() - 1) == key.last()
+                    && rest.starts_with(key)
+            }
+            _ => self.key_at(*start as usize) == key,
+        })
     }
 
     /// Replaces the items of a range by one or none.
