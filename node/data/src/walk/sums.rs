@@ -12,7 +12,6 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::walker::{Reach, UNSERVED_PAUSE, Walker};
-use crate::cells::Role;
 use crate::message::{Answer, Counted, DatabaseSize, DatabaseSizes, Request};
 use crate::partition::Phase;
 
@@ -111,7 +110,9 @@ impl Walker {
 
     /// Counts the keys of those of these partitions that this node serves.
     pub(crate) async fn local_count_of(&self, mut partitions: Vec<Partition>, counted: Counted) -> Answer {
-        partitions.retain(|partition| all_partitions().contains(partition) && self.cells.serves(*partition));
+        let has_lease: bool = self.shared.lease.is_held();
+        let serves = |partition| self.cells.read_primary(partition, |it| it.phase() == Phase::Serving);
+        partitions.retain(|it| has_lease && all_partitions().contains(it) && serves(*it) == Some(true));
         if let Err(answer) = self.wait_for_shares(&partitions).await {
             return answer;
         }
@@ -128,10 +129,9 @@ impl Walker {
 
     /// Returns the numbers of keys of a partition that this node serves. Nothing is published meanwhile.
     fn sizes_of(&self, partition: Partition) -> Option<impl Iterator<Item = (u16, DatabaseSize)>> {
-        let spaces = self.cells.with_role(partition, |role| {
-            let serves = matches!(role, Role::Primary(primary) if primary.phase() == Phase::Serving);
-            serves.then(|| self.shared.engine.spaces(partition))
-        })?;
+        let spaces = self.cells.read_primary(partition, |primary| {
+            (primary.phase() == Phase::Serving).then(|| self.shared.engine.spaces(partition))
+        })??;
         Some(spaces.into_iter().filter_map(|(space, stats)| {
             let Space::Keys(stored) = space else { return None };
             Some((stored, DatabaseSize { keys: stats.live_keys, expiring: stats.expiring_keys }))

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use caskade_base::id::{NodeId, Partition};
@@ -110,8 +111,10 @@ impl Walker {
 
     async fn versions_on(&self, node: NodeId, partitions: &[Partition]) -> Vec<(Partition, u64)> {
         // The stamp of any key has the version of its partition. Reserved keys have no stamp.
-        let keys = Vec::from_iter(partitions.iter().map(|partition| reserved_key(*partition, "\0absent")));
-        let looks = Looks::of(keys.iter().map(|key| (&key[RESERVED.len()..], Look::Check { since: None })));
+        static KEYS: LazyLock<Vec<Vec<u8>>> =
+            LazyLock::new(|| all_partitions().map(|partition| reserved_key(partition, "\0absent")).collect());
+        let keys = partitions.iter().map(|partition| &KEYS[usize::from(*partition)][RESERVED.len()..]);
+        let looks = Looks::of(keys.map(|key| (key, Look::Check { since: None })));
         let answer = match node == self.shared.node {
             true => Answer::Seen(self.cells.look_at(looks.iter(), usize::MAX)),
             false => self.shared.ask(node, &Request::Look(looks)).await,
