@@ -29,16 +29,16 @@ pub(crate) async fn run(addr: &Addr, args: &EventsArgs, out: &mut Output) -> any
     let mut seen: HashSet<String> = HashSet::new();
     loop {
         let (mut events, status) = ask(addr, count, args.here).await?;
-        events.retain(|event| filter.as_ref().is_none_or(|filter| filter.fits(event)));
+        events.retain(|it| filter.as_ref().is_none_or(|filter| filter.fits(&it.event)));
         events.drain(..events.len().saturating_sub(args.max as usize));
         if out.json && !args.follow {
-            out.line(&serde_json::to_string(&events)?)?;
+            out.line(&serde_json::to_string(&Vec::from_iter(events.iter().map(|it| &it.event)))?)?;
         } else {
             let mut present = HashSet::new();
-            for event in &events {
-                let json = serde_json::to_string(event)?;
+            for Merged { event, reported_ms } in &events {
+                let json = serde_json::to_string(&Event { time_ms: *reported_ms, ..event.clone() })?;
                 if !seen.contains(&json) {
-                    let text = if out.json { json.clone() } else { line(event, &status) };
+                    let text = if out.json { serde_json::to_string(event)? } else { line(event, &status) };
                     out.line(&escape::line(&text))?;
                 }
                 present.insert(json);
@@ -55,7 +55,7 @@ pub(crate) async fn run(addr: &Addr, args: &EventsArgs, out: &mut Output) -> any
 
 /// Returns the newest events of all nodes that are up, or of the node at `addr` alone, and the status with
 /// the names of the nodes.
-async fn ask(addr: &Addr, count: u32, here: bool) -> anyhow::Result<(Vec<Event>, Status)> {
+async fn ask(addr: &Addr, count: u32, here: bool) -> anyhow::Result<(Vec<Merged>, Status)> {
     let question = move |mut client: Client| async move {
         let json = client.question(redis::cmd("CASK.EVENTS").arg(count)).await?;
         client.read::<Vec<Event>>(&json)
@@ -64,7 +64,7 @@ async fn ask(addr: &Addr, count: u32, here: bool) -> anyhow::Result<(Vec<Event>,
     let status = if here { members::names(&mut client).await } else { members::status(&mut client).await? };
     let own = question(client).await?;
     if here {
-        return Ok((own, status));
+        return Ok((own.into_iter().map(Merged::from).collect(), status));
     }
     // This node is asked at `addr`, because its advertised address may be unreachable from here.
     let up = status.members.iter().filter(|member| member.state == "up").cloned().collect();
@@ -81,11 +81,24 @@ async fn ask(addr: &Addr, count: u32, here: bool) -> anyhow::Result<(Vec<Event>,
     Ok((merged(known), status))
 }
 
+/// An event with the earliest time at which a node has seen it. A node that was down sees it much later.
+struct Merged {
+    event: Event,
+    /// Its time at the first of the asked nodes, by which `--follow` knows it whichever others answer.
+    reported_ms: u64,
+}
+
+impl From<Event> for Merged {
+    fn from(event: Event) -> Self {
+        Self { reported_ms: event.time_ms, event }
+    }
+}
+
 /// Returns the events of several nodes in the order of their epochs, then of their times. A
 /// change of the cluster that several nodes report is one event.
-fn merged(of_nodes: Vec<Vec<Event>>) -> Vec<Event> {
+fn merged(of_nodes: Vec<Vec<Event>>) -> Vec<Merged> {
     type Fact = (u64, String, String, String);
-    let (mut merged, mut known): (Vec<Event>, HashMap<Fact, usize>) = Default::default();
+    let (mut merged, mut known): (Vec<Merged>, HashMap<(Fact, usize), usize>) = Default::default();
     for events in of_nodes {
         let mut own: HashMap<Fact, usize> = HashMap::new();
         for event in events {
@@ -96,13 +109,14 @@ fn merged(of_nodes: Vec<Vec<Event>>) -> Vec<Event> {
             let count = own.entry(fact.clone()).or_default();
             *count += 1;
             // A node may report the same fact several times.
-            if *count > known.get(&fact).copied().unwrap_or(0) {
-                known.insert(fact, *count);
-                merged.push(event);
+            let place: usize = *known.entry((fact, *count)).or_insert(merged.len());
+            match merged.get_mut(place) {
+                Some(first) => first.event.time_ms = first.event.time_ms.min(event.time_ms),
+                None => merged.push(event.into()),
             }
         }
     }
-    merged.index_sort_by_key(|event| (event.epoch, event.time_ms));
+    merged.index_sort_by_key(|it| (it.event.epoch, it.event.time_ms));
     merged
 }
 
@@ -157,8 +171,10 @@ mod tests {
         // The clock of the other node is behind.
         let other = vec![event(1, 5, "joined"), event(2, 6, "down"), event(2, 9, "up")];
         let merged = merged(vec![one, other]);
-        let messages: Vec<&str> = merged.iter().map(|event| event.message.as_str()).collect();
+        let messages: Vec<&str> = merged.iter().map(|it| it.event.message.as_str()).collect();
         assert_eq!(messages, ["joined", "disk low", "disk low", "down", "up"]);
+        let times = (merged[0].event.time_ms, merged[0].reported_ms);
+        assert_eq!(times, (5, 10), "a shared event has the time of the node that saw it first");
     }
 
     #[test]

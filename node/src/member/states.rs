@@ -77,8 +77,9 @@ impl Member {
             }
             self.apply_shared(&followed.state);
             let leader = *coordinators.borrow_and_update();
-            // A node that joins learns the coordinator's name later than its id.
-            let is_known = |node| self.topology.state().member(node).is_some();
+            // A node that joins learns the coordinator's name later than its id, and would report it with an
+            // epoch of the past.
+            let is_known = |node| [node, self.id].iter().all(|it| followed.state.member(*it).is_some());
             if leader != coordinator && leader.is_none_or(is_known) {
                 self.note_coordinator(coordinator, leader, followed.state.epoch);
                 coordinator = leader;

@@ -143,9 +143,12 @@ fn check_planned_elections(log: &str) -> Result<()> {
 #[test]
 fn start_join_and_rolling_restart_log_no_warning_but_a_kill_does() {
     with_founder("", async |cluster| {
-        for _ in 0..2 {
+        for index in 1..3 {
+            let before = cluster.node(0)?.client().await?.status().await?.epoch;
             cluster.add_node().await?;
             cluster.wait_converged(SOON).await?;
+            let events = cluster.node(index)?.client().await?.events().await?;
+            ensure!(events.iter().all(|it| it.kind != "coordinator" || it.epoch > before), "{events:?}");
         }
         let (ids, mut logs) = (cluster.ids().await?, Vec::new());
         // The coordinator stops twice: without and with a drain.
