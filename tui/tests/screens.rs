@@ -360,6 +360,10 @@ fn alerts_with_the_remedy_of_the_selected_one() {
     let mut model = watched(&snapshot, Screen::Alerts);
     press(&mut model, KeyCode::Down);
     expect("alerts", &model);
+    snapshot.details.alerts.iter_mut().for_each(|alert| alert.remedy = "a long remedy ".repeat(90));
+    let without_table = shown(&watched(&snapshot, Screen::Alerts), 80, 24);
+    let position = format!("alert 1 of {}", snapshot.details.alerts.len());
+    assert!(without_table.contains(&position), "{without_table}");
     expect("alerts-none", &watched(&common::healthy(&common::addrs(3)), Screen::Alerts));
 }
 

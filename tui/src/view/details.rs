@@ -37,7 +37,12 @@ pub(super) fn alerts(model: &Model, area: Rect, buf: &mut Buffer) -> Hits {
     let figures = format!("of {} checks{}", caskade_api::doctor::checks(), of_asked_nodes(model));
     let words = Words { name: "Alerts", figures, none: "nothing is wrong" };
     let hits = table::draw(model, words, paint_alert, top, buf);
-    lines(texts, panel(title("Remedy", alert.map_or("", |alert| &alert.check)), bottom, buf), buf);
+    let mut name: String = alert.map_or("", |alert| &alert.check).to_owned();
+    let all = crate::table::rows::<Alert>(model);
+    if top.is_empty() && all.len() > 1 {
+        name.push_str(&format!(", alert {} of {}: ↑↓", crate::table::place(model, &all) + 1, all.len()));
+    }
+    lines(texts, panel(title("Remedy", name), bottom, buf), buf);
     hits
 }
 
