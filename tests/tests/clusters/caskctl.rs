@@ -318,6 +318,9 @@ fn bench_measures_each_kind_of_load() {
         ensure!(last["ratios"]["p99"].as_f64() > Some(0.0), "{last}");
         let durability = last["durability"].as_str().context("no durability")?;
         ensure!(durability.ends_with("; 1 copy of each key") && last["vs"]["durability"] == durability);
+        let absent = format!("redis://127.0.0.1:{}", caskade_tests::free_port()?);
+        let refusal = ctl(cluster, &["bench", "-n", "1", "--vs", &absent]).await?.stderr;
+        ensure!(refusal.contains("correct --vs") && !refusal.contains("--addr"), "{refusal}");
         bench_names_its_keys_and_deletes_no_others(cluster).await
     });
 }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::anyhow;
 use redis::cmd;
 
 use crate::client::info::Info;
-use crate::client::{Addr, Client};
+use crate::client::{Addr, Client, ClientError};
 use crate::members;
 use crate::output::Output;
 
@@ -33,7 +34,14 @@ pub(super) async fn state_both(
     theirs: &Addr,
     out: &mut Output,
 ) -> anyhow::Result<[Durability; 2]> {
-    let both: [Durability; 2] = [ask(ours).await?, ask(theirs).await?];
+    let other = |error: ClientError| match error {
+        // The usual remedy is that for a node of Caskade.
+        ClientError::NoConnection { cause, .. } if cause.contains("refused") => {
+            anyhow!("cannot connect to {theirs}: {cause}; nothing was measured; start it, or correct --vs")
+        }
+        error => error.into(),
+    };
+    let both: [Durability; 2] = [ask(ours).await?, ask(theirs).await.map_err(other)?];
     if !out.json {
         out.report(&comparison([(ours.to_string(), &both[0]), (theirs.to_string(), &both[1])]))?;
         out.flush()?;
@@ -41,7 +49,7 @@ pub(super) async fn state_both(
     Ok(both)
 }
 
-async fn ask(addr: &Addr) -> anyhow::Result<Durability> {
+async fn ask(addr: &Addr) -> Result<Durability, ClientError> {
     let mut client: Client = Client::connect(addr).await?;
     let mut settings: BTreeMap<String, String> = BTreeMap::new();
     // Redis 6 takes only one name. Hosted servers and proxies refuse CONFIG, but can still be measured.

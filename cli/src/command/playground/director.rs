@@ -287,7 +287,9 @@ impl Director<'_> {
         let (redis_cli, _) = self.fleet.plan.clients();
         match self.began.elapsed().as_secs() / NOTICE_FOR.as_secs() % 7 {
             0 => "try K: it kills a node under load, and measures the failover".to_owned(),
-            1 if !self.fleet.folder.is_kept() => "try F: it deletes all keys with FLUSHALL, and restores them".to_owned(),
+            1 if !self.fleet.folder.is_kept() => {
+                "try F: it deletes all keys with FLUSHALL, and restores them".to_owned()
+            }
             2 => "try : and Tab for commands on a ranking, a queue and sessions".to_owned(),
             3 => "try A, then 3: a new node takes over its share of the ring".to_owned(),
             4 => "try 9, then / user:* to browse sample keys and their history".to_owned(),
