@@ -164,7 +164,8 @@ pub(crate) async fn addresses_in_use(
         if rounds % 20 == 6 {
             tracing::warn!(
                 ?bootstrap,
-                "no bootstrap peer has answered yet; this node retries, and then chooses its ports"
+                "no bootstrap peer has answered yet; this node retries, and then chooses its ports; if that \
+                 peer stays down, give --bootstrap the peer port of another member"
             );
         }
         tokio::time::sleep(ROUND_PAUSE).await;
