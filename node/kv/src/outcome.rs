@@ -146,7 +146,7 @@ impl Stamped {
     }
 }
 
-/// The reply of a command or script, in the types of RESP3. The front end encodes them for RESP2 as Redis does.
+/// The reply of a command or script, in the types of RESP3. The front end encodes it for RESP2 as Redis does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// A status, such as `OK`.
