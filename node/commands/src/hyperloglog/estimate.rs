@@ -65,7 +65,16 @@ fn tau(share: f64) -> f64 {
 /// Returns the estimated number of distinct elements.
 pub(super) fn cardinality(registers: &[u8]) -> u64 {
     let mut histogram = [0u32; 256];
-    registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
+    // Most groups of a small set are empty. A check for overflow would double the work of the others.
+    for group in registers.as_chunks::<8>().0 {
+        if *group == [0; 8] {
+            histogram[0] += 8;
+            continue;
+        }
+        for rank in group.map(usize::from) {
+            histogram[rank] = histogram[rank].wrapping_add(1);
+        }
+    }
     if histogram[0] as usize == REGISTERS {
         return 0;
     }
