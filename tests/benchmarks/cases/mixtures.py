@@ -63,6 +63,8 @@ def bullmq(prefix: str) -> Load:
 
 # BullMQ is last, because each of its rounds ends with FLUSHALL.
 ROWS: dict[str, tuple[str, Load]] = {
+    "get": ("one GET", pipelines("GET")),
+    "set": ("one SET", pipelines("SET")),
     "one_set": ("7 GET, 1 SET, 8 GET", pipelines(*["GET"] * 7, "SET", *["GET"] * 8)),
     "in_turn": ("GET and SET in turn, 16 commands", pipelines(*["GET", "SET"] * 8)),
     "sets": ("16 SET", pipelines(*["SET"] * 16)),
@@ -98,7 +100,7 @@ def mixtures(
     delay_ms: int = 2,
     rows: tuple[str, ...] = tuple(ROWS),
 ) -> None:
-    """Pipelines of GET and SET, and BullMQ, through all nodes, against Redis 8 with one replica."""
+    """GET and SET, alone and in pipelines, and BullMQ, through all nodes, against Redis 8 with one replica."""
     syncs = SlowSyncs(run.stack)
     with syncs.preloaded():
         other = run.peer(nodes=nodes) if run.before else run.replicated_redis("redis-server-8")
@@ -107,7 +109,8 @@ def mixtures(
     run.comparison("Redis with a replica")
     chosen = [row for key, row in ROWS.items() if key in rows]
     ratios = compare(run, sides, chosen, rounds, Sizes(keys, clients, seconds))
-    ratios.pop(ROWS["tagged"][0], None)
+    for key in ("get", "set", "tagged"):
+        ratios.pop(ROWS[key][0], None)
     if ratios:
         label = f"pipelines of spread keys through any node, with {delay_ms} ms more for each sync"
         run.headlines.append((label, f"{span(ratios.values())} times Redis with a replica"))

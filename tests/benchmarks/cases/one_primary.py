@@ -10,9 +10,7 @@ from . import mixtures
 
 FLAGS = "--together 0"
 ROWS: dict[str, tuple[str, mixtures.Load]] = {
-    "get": ("one GET", mixtures.pipelines("GET")),
-    "set": ("one SET", mixtures.pipelines("SET")),
-    **{key: mixtures.ROWS[key] for key in ("gets", "sets", "one_set", "in_turn")},
+    **{key: mixtures.ROWS[key] for key in ("get", "set", "gets", "sets", "one_set", "in_turn")},
     "bullmq": ("BullMQ", mixtures.bullmq("bull")),
 }
 
