@@ -228,7 +228,8 @@ class Callgrind:
             flags += " --sync never --lease-ms 60000 --request-timeout-ms 60000"
             self.node = Cluster(stack, program, 1, flags, under=under.split()).servers()
         elif program == "memcached":
-            self.node = start_memcached(stack, under=tool.split())
+            # memcached sets its hard limit of files to 1,024, and valgrind allows only the soft limit that it got.
+            self.node = start_memcached(stack, under=f"prlimit --nofile=1024: {tool}".split())
         else:
             under = tool + " --dump-before=lolwutCommand" * is_marked
             self.node = start_peer(stack, program, "--save", "", "--appendonly", "yes", under=under.split())
