@@ -21,10 +21,10 @@ def bounds(number):
 
 
 def operands(heads, cells, column):
-    """Returns the two numbers whose quotient a column has, or None if the row does not have them."""
+    """Returns the two numbers whose quotient a column has, or None if it has no ratio."""
     head, before = heads[column], " | ".join(cells[1:column])
-    if head.startswith("ratio to ") and (peer := head.removeprefix("ratio to ")) in heads:
-        before = f"{cells[heads.index(peer)]} | {cells[heads.index('Caskade')]}"
+    if head.startswith("ratio to "):
+        before = f"{cells[heads.index(head.removeprefix('ratio to '))]} | {cells[heads.index('Caskade')]}"
     elif head not in ("CPU", "throughput", "ratio"):
         return None
     unit = " µs" if head == "CPU" else "(?:/s| ms)"
