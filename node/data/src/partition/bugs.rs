@@ -55,6 +55,8 @@ caskade_engine::planted_bugs! {
         NewJournalHidesVotes,
         /// Pipelines on skewed keys run in many small groups, which take each other's locks.
         HotKeysSplitQueues,
+        /// The same happens if each node has only one or two clients.
+        FewClientsFormNoCrowd,
         /// On slow links, such pipelines run apart after one wait in vain, and never form a crowd.
         CrowdScattersOnSlowLinks,
         /// After one slow group, a backlog of such pipelines runs beside the new ones, and takes their locks.

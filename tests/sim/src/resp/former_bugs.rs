@@ -101,6 +101,7 @@ pub const FORMER_BUGS: &[FormerBug] = former_bugs! {
     PoolBug::RepliesPassThePart => paces::small_replies_are_read_steadily,
     PoolBug::GrowersHaveNoTurn => paces::long_transactions_arrive_at_once,
     DataBug::HotKeysSplitQueues => crowds::pipelines_of_all_nodes_share_their_locks_and_votes,
+    DataBug::FewClientsFormNoCrowd => crowds::few_clients_of_each_node_share_their_commits,
     DataBug::CrowdScattersOnSlowLinks => crowds::crowd_forms_on_slow_links,
     DataBug::BacklogLosesCrowd => crowds::backlog_has_one_slow_group,
     DataBug::LostPieceRunsAgain => crowds::node_fails_with_the_pieces_of_others,

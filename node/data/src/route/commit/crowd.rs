@@ -19,6 +19,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of the different keys above which a group is wide.
 const WIDE_KEYS: u64 = 32;
+/// The same number for pipelines that meet those of other nodes. Without these, the gate's round trip would
+/// only slow a small group down.
+const CONTENDED_WIDE_KEYS: u64 = 8;
 /// Time after which a crowd ends, unless a further wide group renews it.
 const CROWD_TIME: Duration = Duration::from_secs(1);
 /// Weight of one use of a hot key, and the part of all weights that fades with each group.
@@ -34,10 +37,11 @@ pub(crate) struct HotKeys {
 
 impl HotKeys {
     /// Returns `None` unless the keys are of a wide group, and one of them is named twice.
-    pub(crate) fn of<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Option<Self> {
+    pub(crate) fn of<'a>(keys: impl Iterator<Item = &'a Bytes>, is_contended: bool) -> Option<Self> {
         let mut uses: BTreeMap<u64, (usize, &Bytes)> = BTreeMap::new();
         keys.for_each(|key| uses.entry(xxh3_64(key)).or_insert((0, key)).0 += 1);
-        let is_wide: bool = uses.len() as u64 > sized(WIDE_KEYS, 2);
+        let is_wide: bool =
+            uses.len() as u64 > sized(if is_contended { CONTENDED_WIDE_KEYS } else { WIDE_KEYS }, 2);
         uses.retain(|_, (count, _)| is_wide && *count > 1);
         let hottest: Partition = partition_of(uses.values().max()?.1);
         let weigh =

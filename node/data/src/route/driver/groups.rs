@@ -123,6 +123,13 @@ impl Member {
             && !DataBug::CrowdScattersOnSlowLinks.is_planted()
     }
 
+    /// Returns whether it is a piece that may meet the locks of other nodes. Behind a gate, only the pieces
+    /// that they delegate show that these nodes are still there.
+    fn is_contended_piece(&self, committer: &Committer) -> bool {
+        self.work.can_divide()
+            && (self.work.receipt.is_some() || self.partitions.iter().any(|it| committer.is_contended(*it)))
+    }
+
     pub(super) fn has_left(&self) -> bool {
         self.work.presence.as_ref().is_some_and(Presence::has_ended)
     }
@@ -175,19 +182,21 @@ impl Group {
         keys.into_iter().cloned()
     }
 
-    pub(super) fn hot_keys(&self) -> Option<HotKeys> {
-        HotKeys::of(self.members.iter().flat_map(|member| member.work.keys()))
+    pub(super) fn hot_keys(&self, is_contended: bool) -> Option<HotKeys> {
+        HotKeys::of(self.members.iter().flat_map(|member| member.work.keys()), is_contended)
     }
 
     /// Lets a wide group of plain members, some of this node, lead later work on its hot keys into its queue.
     /// `took`: the time of its commit, or zero if its clients get no reply yet.
     pub(super) fn renew_crowd(&self, took: Duration) {
         let Some((committer, number)) = &self.queue else { return };
-        let may_lead: bool = self.members.len() > 1
+        let is_contended: bool = self.members.iter().any(|member| member.is_contended_piece(committer))
+            && !DataBug::FewClientsFormNoCrowd.is_planted();
+        let may_lead: bool = (self.members.len() > 1 || is_contended)
             && self.is_plain()
             && self.members.iter().any(|member| member.work.receipt.is_none())
             && !DataBug::HotKeysSplitQueues.is_planted();
-        let Some(keys) = may_lead.then(|| self.hot_keys()).flatten() else { return };
+        let Some(keys) = may_lead.then(|| self.hot_keys(is_contended)).flatten() else { return };
         let parts: usize = self.members.iter().map(|member| member.work.parts.len()).sum();
         let fitting: usize = GROUP_PARTS_MAX * self.members.len() / parts.max(1);
         let mut table = committer.contention.queues.lock();

@@ -81,7 +81,7 @@ impl Attempt<'_> {
 
     /// Returns the partition of the key that its parts name most often, if they name any twice.
     fn hottest(&self) -> Option<Partition> {
-        self.group.hot_keys().map(|keys| keys.hottest)
+        self.group.hot_keys(false).map(|keys| keys.hottest)
     }
 
     /// Returns whether its locks should hide their keys. Scripts on many keys mostly write only some.

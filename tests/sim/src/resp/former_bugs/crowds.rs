@@ -1,4 +1,4 @@
-//! Scenes in which many clients of three nodes send pipelines on skewed keys.
+//! Scenes in which the clients of several nodes send pipelines on skewed keys.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use crate::resp::stage::{counts_of, demand};
 use crate::resp::wire::Wire;
 
 const ONE_WAY: Duration = Duration::from_millis(3);
+const NODES: usize = 3;
 const CLIENTS: usize = 24;
 const DEPTH: usize = 16;
 const KEYS: f64 = 2_000.0;
@@ -27,14 +28,15 @@ const LOCKS_PERCENT: u64 = 130;
 const COMMANDS_MIN: u64 = 9_000;
 
 /// Founds a cluster with slow links, on which a second has only a few groups to simulate.
-async fn form(rng: &mut StdRng, traces: &Traces) -> Result<SceneCluster, String> {
-    let cluster: SceneCluster = SceneCluster::form(rng, traces, 3, Settings::default()).await?;
+async fn form(rng: &mut StdRng, traces: &Traces, nodes: usize) -> Result<SceneCluster, String> {
+    let cluster: SceneCluster = SceneCluster::form(rng, traces, nodes, Settings::default()).await?;
     cluster.world().network.fix_delay(ONE_WAY);
     Ok(cluster)
 }
 
 /// The clients of a scene.
 struct Crowd {
+    nodes: usize,
     clients: usize,
     depth: usize,
     commands: Cell<u64>,
@@ -43,7 +45,13 @@ struct Crowd {
 
 impl Default for Crowd {
     fn default() -> Self {
-        Self { clients: CLIENTS, depth: DEPTH, commands: Cell::new(0), is_stopped: Cell::new(false) }
+        Self {
+            nodes: NODES,
+            clients: CLIENTS,
+            depth: DEPTH,
+            commands: Cell::new(0),
+            is_stopped: Cell::new(false),
+        }
     }
 }
 
@@ -59,8 +67,8 @@ impl Crowd {
     ) -> Result<Vec<Option<i64>>, String> {
         let client = async |number: usize| {
             let mut rng: StdRng = StdRng::seed_from_u64(seed ^ number as u64);
-            let mut wire: Wire = cluster.site.connect_steadily(number % 3)?;
-            let is_checked: bool = victim != Some(number % 3);
+            let mut wire: Wire = cluster.site.connect_steadily(number % self.nodes)?;
+            let is_checked: bool = victim != Some(number % self.nodes);
             let mut count: i64 = 0;
             while !self.is_stopped.get() {
                 let skewed = |_| match KEYS.powf(rng.random()) as u64 {
@@ -80,13 +88,26 @@ impl Crowd {
         };
         try_join_all((0..self.clients).map(client)).await
     }
+
+    /// Fails unless it does so many commands in the second after its warm-up.
+    async fn demand_rate(&self, cluster: &SceneCluster, seed: u64, commands_min: u64) -> Result<(), String> {
+        let measure = async {
+            sleep_ms(2 * WARM_UP_MS).await;
+            self.commands.set(0);
+            sleep_ms(1_000).await;
+            self.is_stopped.set(true);
+            let commands: u64 = self.commands.get();
+            demand(commands >= commands_min, || format!("a second has {commands} commands"))
+        };
+        try_join(self.run(cluster, seed, "hot", None), measure).await.map(drop)
+    }
 }
 
 pub(super) async fn pipelines_of_all_nodes_share_their_locks_and_votes(
     rng: &mut StdRng,
     traces: &Traces,
 ) -> Result<(), String> {
-    let cluster: SceneCluster = form(rng, traces).await?;
+    let cluster: SceneCluster = form(rng, traces, NODES).await?;
     let crowd: Crowd = Crowd::default();
     let measure = async {
         sleep_ms(WARM_UP_MS).await;
@@ -106,24 +127,29 @@ pub(super) async fn pipelines_of_all_nodes_share_their_locks_and_votes(
 
 /// With round trips of 20 ms, groups that take each other's locks do about 200 commands a second.
 pub(super) async fn crowd_forms_on_slow_links(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
-    let cluster: SceneCluster = form(rng, traces).await?;
+    let cluster: SceneCluster = form(rng, traces, NODES).await?;
     cluster.world().network.fix_delay(Duration::from_millis(10));
-    let crowd: Crowd = Crowd::default();
-    let measure = async {
-        sleep_ms(2 * WARM_UP_MS).await;
-        crowd.commands.set(0);
-        sleep_ms(1_000).await;
-        crowd.is_stopped.set(true);
-        let commands: u64 = crowd.commands.get();
-        demand(commands >= 3_000, || format!("a second has {commands} commands"))
-    };
-    try_join(crowd.run(&cluster, rng.random(), "hot", None), measure).await.map(drop)
+    Crowd::default().demand_rate(&cluster, rng.random(), 3_000).await
+}
+
+/// Groups that take each other's locks do about 800 commands a second on five nodes, and 600 on three.
+pub(super) async fn few_clients_of_each_node_share_their_commits(
+    rng: &mut StdRng,
+    traces: &Traces,
+) -> Result<(), String> {
+    for (nodes, clients, commands_min) in [(5, 10, 2_000), (3, 3, 900)] {
+        let cluster: SceneCluster = form(rng, traces, nodes).await?;
+        Crowd { nodes, clients, ..Crowd::default() }
+            .demand_rate(&cluster, rng.random(), commands_min)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Each node has pipelines for several groups, as under overload, when one node freezes for a moment. Within
 /// four seconds, the groups take turns again.
 pub(super) async fn backlog_has_one_slow_group(rng: &mut StdRng, traces: &Traces) -> Result<(), String> {
-    let cluster: SceneCluster = form(rng, traces).await?;
+    let cluster: SceneCluster = form(rng, traces, NODES).await?;
     cluster.world().network.fix_delay(Duration::from_millis(8));
     let crowd = Crowd { clients: 60, depth: 400, ..Crowd::default() };
     let disturb = async {
@@ -152,7 +178,7 @@ pub(super) async fn node_fails_with_the_pieces_of_others(
     traces: &Traces,
 ) -> Result<(), String> {
     for freezes_after_ms in [None, Some(rng.random_range(0..40))] {
-        let cluster: SceneCluster = form(rng, traces).await?;
+        let cluster: SceneCluster = form(rng, traces, NODES).await?;
         let (hot, [primary, follower]): (String, [usize; 2]) = cluster.key_beside_coordinator();
         let crowd: Crowd = Crowd::default();
         let disturb = async {
