@@ -555,7 +555,12 @@ impl Cells {
 
     /// Returns whether this node serves a partition now, as its primary with a lease.
     pub(super) fn serves(self: &Arc<Self>, partition: Partition) -> bool {
-        self.shared.lease.is_held() && self.with_role(partition, |role| is_serving(role))
+        self.shared.lease.is_held() && self.is_serving(partition)
+    }
+
+    /// Returns the same without the lease, which a caller with many partitions checks once.
+    pub(super) fn is_serving(self: &Arc<Self>, partition: Partition) -> bool {
+        self.read_primary(partition, |primary| primary.phase() == Phase::Serving) == Some(true)
     }
 
     /// Returns the partitions that this node serves now.
@@ -563,7 +568,7 @@ impl Cells {
         if !self.shared.lease.is_held() {
             return Vec::new();
         }
-        all_partitions().filter(|partition| self.with_role(*partition, |role| is_serving(role))).collect()
+        all_partitions().filter(|partition| self.is_serving(*partition)).collect()
     }
 
     pub(super) fn is_recovering(self: &Arc<Self>) -> bool {

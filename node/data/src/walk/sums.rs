@@ -111,8 +111,7 @@ impl Walker {
     /// Counts the keys of those of these partitions that this node serves.
     pub(crate) async fn local_count_of(&self, mut partitions: Vec<Partition>, counted: Counted) -> Answer {
         let has_lease: bool = self.shared.lease.is_held();
-        let serves = |partition| self.cells.read_primary(partition, |it| it.phase() == Phase::Serving);
-        partitions.retain(|it| has_lease && all_partitions().contains(it) && serves(*it) == Some(true));
+        partitions.retain(|it| has_lease && all_partitions().contains(it) && self.cells.is_serving(*it));
         if let Err(answer) = self.wait_for_shares(&partitions).await {
             return answer;
         }
