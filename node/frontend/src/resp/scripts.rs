@@ -15,11 +15,12 @@ use bytes::Bytes;
 use caskade_base::host::{Host, Work, instant};
 use caskade_base::pool::kept::{self, Holder, Kept};
 use caskade_engine::slots::slot_of;
+use caskade_kv::Reply;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use super::REDIS_VERSION;
-use crate::script::{Commands, Habit, Habits, Interpreter, Program, Registered, Reply, Script, Void, Watch};
+use crate::script::{Commands, Habit, Habits, Interpreter, Program, Registered, Script, Void, Watch};
 
 /// Longest time of one run.
 // docs/limits.md#lua: Time of one run of a script | error; nothing is changed

@@ -28,7 +28,7 @@ mod structs;
 mod values;
 mod views;
 
-pub(crate) use caskade_kv::Reply;
+use caskade_kv::Reply;
 
 pub(crate) use self::habits::{Habit, Habits};
 pub(crate) use self::interpreter::{Interpreter, Program, Registered, Script};

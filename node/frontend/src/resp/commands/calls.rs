@@ -10,7 +10,7 @@ use caskade_base::exchange::Ticket;
 use caskade_commands::arguments::is;
 use caskade_commands::spec::flags;
 use caskade_data::{SharedWorkspace, Workspace};
-use caskade_kv::{ActionError, Failure, Outcome};
+use caskade_kv::{ActionError, Failure, Outcome, Reply};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ use crate::resp::reply_tree;
 use crate::resp::state::ServerState;
 use crate::resp::waiting::What;
 use crate::rows::unserved;
-use crate::script::{Argument, Commands, Reply};
+use crate::script::{Argument, Commands};
 use crate::stats::Tally;
 
 /// Upper bound of the writes and messages of one script.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use caskade_base::exchange::{Ticket, abandoned};
 use caskade_base::pool::{Part, READ_COPIES};
 use caskade_data::{Abort, Body, Committed, InFlight, Output, SharedWorkspace};
-use caskade_kv::Failure;
+use caskade_kv::{Failure, Reply};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ use crate::resp::parser::Args;
 use crate::resp::reply::{Refusal, encode_reply};
 use crate::resp::scripts::{Call, SHORT_RUN};
 use crate::resp::state::ServerState;
-use crate::script::{Habit, Program, Reply, Script, Void};
+use crate::script::{Habit, Program, Script, Void};
 use crate::stats::Tally;
 
 /// Bytes of arguments up to which an interpreter copies them without a grant.
