@@ -9,7 +9,7 @@ use anyhow::anyhow;
 use redis::cmd;
 
 use crate::client::info::Info;
-use crate::client::{Addr, Client, ClientError};
+use crate::client::{Addr, Client, ClientError, is_starting};
 use crate::members;
 use crate::output::Output;
 
@@ -36,9 +36,10 @@ pub(super) async fn state_both(
 ) -> anyhow::Result<[Durability; 2]> {
     let other = |error: ClientError| match error {
         // The usual remedy is that for a node of Caskade.
-        ClientError::NoConnection { cause, .. } if cause.contains("refused") => {
-            anyhow!("cannot connect to {theirs}: {cause}; nothing was measured; start it, or correct --vs")
-        }
+        ClientError::NoConnection { cause, .. } if !is_starting(&cause) => anyhow!(
+            "cannot connect to {theirs}: {cause}; nothing was measured; check that a server runs there, or \
+             correct --vs"
+        ),
         error => error.into(),
     };
     let both: [Durability; 2] = [ask(ours).await?, ask(theirs).await.map_err(other)?];
