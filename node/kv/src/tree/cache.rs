@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use bytes::Bytes;
 use caskade_engine::spaces::TreeId;
 
 use super::node::Node;
@@ -103,15 +102,16 @@ impl PageCache {
         Some(read(&cached.node))
     }
 
-    /// Notes a miss of a page that fits its pointer.
-    pub(super) fn offer(&self, id: TreeId, pointer: Pointer, page: &[u8]) {
-        let name = name_of(id, &pointer);
-        if page.len() <= CACHED_BYTES_MAX && self.place(name).missed.replace(name) == Some(name) {
-            // A copy, because the page may share the memory of a larger read.
-            let cached = Node::decode(Bytes::copy_from_slice(page)).map(|node| Cached { id, pointer, node });
-            self.set(&mut self.place(name), cached);
-            self.trim();
-        }
+    /// Notes a miss of a page with so many bytes. Returns whether the page should enter.
+    pub(super) fn note_miss(&self, id: TreeId, pointer: &Pointer, bytes: usize) -> bool {
+        let name = name_of(id, pointer);
+        bytes <= CACHED_BYTES_MAX && self.place(name).missed.replace(name) == Some(name)
+    }
+
+    /// Takes a node that fits its pointer.
+    pub(super) fn insert(&self, id: TreeId, pointer: Pointer, node: Node) {
+        self.set(&mut self.place(name_of(id, &pointer)), Some(Cached { id, pointer, node }));
+        self.trim();
     }
 
     /// Takes the new content of a page, if it has an older one.

@@ -161,11 +161,13 @@ impl Pages<'_> {
     fn load(&self, pointer: Pointer, is_walk: bool) -> Result<Node, Stop> {
         let page = self.source.page(&page_key(self.partition, self.id, pointer.number).into())?;
         let page = page.ok_or(Stop::Damaged)?;
-        let Some(cache) = self.source.cache().filter(|_| !is_walk) else {
+        let wants = |cache: &&PageCache| !is_walk && cache.note_miss(self.id, &pointer, page.len());
+        let Some(cache) = self.source.cache().filter(wants) else {
             return pointer.node_of(page).ok_or(Stop::Damaged);
         };
-        let node = pointer.node_of(page.clone()).ok_or(Stop::Damaged)?;
-        cache.offer(self.id, pointer, &page);
+        // A copy, because the page may share the memory of a larger read.
+        let node = pointer.node_of(Bytes::copy_from_slice(&page)).ok_or(Stop::Damaged)?;
+        cache.insert(self.id, pointer, node.clone());
         Ok(node)
     }
 
