@@ -18,6 +18,9 @@ use crate::resp::client::Replies;
 use crate::resp::parser::{Args, Batch};
 use crate::resp::reply::encode_reply;
 
+/// Upper bound of the arguments of a read that is tried at once. With more, it would mostly be too long.
+const ARGS_MAX: usize = 128;
+
 type Keys<'a> = SmallVec<&'a [u8], PREFETCH_GROUP>;
 
 /// Answers the GET at the start of the batch, and those behind it, until the output has `full_bytes`. Returns
@@ -81,6 +84,7 @@ pub(in crate::resp) fn answer_read(
         if namespace.is_together { home_of(namespace.stored) } else { partition_of(args.get(place)) };
     let access = server.access();
     let may_try = server.sequencer.is_primary(partition)
+        && args.len() <= ARGS_MAX
         && command.arity_fits(args)
         && is_plain(command, context, args)
         && (access.is_free(session) || access.is_admitted(session) && auth::permits(command, session, args));
