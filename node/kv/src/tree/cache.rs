@@ -2,6 +2,7 @@
 //!
 //! Invariant: an entry is found only by a pointer with its checksum and totals, so no write has to remove it.
 //! A page enters at its second miss in a row of its place. So a key that exceeds the cache displaces little.
+//! An inner page, which many lookups share, takes a free place at once.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -105,7 +106,10 @@ impl PageCache {
     /// Notes a miss of a page with so many bytes. Returns whether the page should enter.
     pub(super) fn note_miss(&self, id: TreeId, pointer: &Pointer, bytes: usize) -> bool {
         let name = name_of(id, pointer);
-        bytes <= CACHED_BYTES_MAX && self.place(name).missed.replace(name) == Some(name)
+        bytes <= CACHED_BYTES_MAX && {
+            let mut place = self.place(name);
+            place.missed.replace(name) == Some(name) || pointer.height > 0 && place.cached.is_none()
+        }
     }
 
     /// Takes a node that fits its pointer.

@@ -140,7 +140,7 @@ fn repeated_lookup_reads_no_page_and_sees_overwritten_pages() {
         disk.reads.set(0);
         (disk.open().trees[1].rank(&40_u64.to_be_bytes()).unwrap(), disk.reads.get())
     };
-    assert!(matches!([look(&disk), look(&disk)], [(39, 2..), (39, 2..)]));
+    assert!(matches!([look(&disk), look(&disk)], [(39, 2..), (39, 1)]));
     assert_eq!(look(&disk), (39, 0));
     let cache = disk.cache.take();
     disk.change(|tree| tree.remove(&1_u64.to_be_bytes()).unwrap());
