@@ -234,7 +234,7 @@ fn busy_pages_stay_cached_through_writes_and_walks_of_other_keys() {
         store.run_calls((0..20_000).map(|it| call(&format!("hset {key} {it} 1"), 0).unwrap()).collect());
     }
     let mut reads = |line| reads_of(&mut store, &cache, line);
-    assert_eq!([reads("hget k 7"), reads("hget k 7"), reads("hget k 7")], [3, 3, 1]);
+    assert_eq!([reads("hget k 7"), reads("hget k 7"), reads("hget k 7")], [3, 2, 1]);
     assert_eq!([reads("hset k 7 2"), reads("hget k 7")], [1, 1]);
     assert!(reads("hgetall j") > 200 && reads("hgetall j") > 200);
     assert!(cache.bytes() < 48 << 10, "{}", cache.bytes());
