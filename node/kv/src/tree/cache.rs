@@ -2,7 +2,7 @@
 //!
 //! Invariant: an entry is found only by a pointer with its checksum and totals, so no write has to remove it.
 //! A page enters at its second miss in a row of its place. So a key that exceeds the cache displaces little.
-//! An inner page, which many lookups share, takes a free place at once.
+//! An inner page, which many lookups share, takes a free place at once while half of the memory is free.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -108,7 +108,8 @@ impl PageCache {
         let name = name_of(id, pointer);
         bytes <= CACHED_BYTES_MAX && {
             let mut place = self.place(name);
-            place.missed.replace(name) == Some(name) || pointer.height > 0 && place.cached.is_none()
+            let has_room = place.cached.is_none() && self.bytes() < self.bytes_max.load(Relaxed) / 2;
+            place.missed.replace(name) == Some(name) || pointer.height > 0 && has_room
         }
     }
 

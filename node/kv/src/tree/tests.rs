@@ -148,6 +148,19 @@ fn repeated_lookup_reads_no_page_and_sees_overwritten_pages() {
     assert!(matches!(look(&disk), (38, 2..)));
 }
 
+#[test]
+fn lookups_all_over_a_large_key_do_not_fill_the_cache() {
+    const CACHE_BYTES: u64 = 256 << 10;
+    let mut disk = Disk::new(2048);
+    disk.change(|tree| (0..40_000_u64).for_each(|n| drop(tree.insert(&n.to_be_bytes(), &[0; 500]))));
+    disk.cache = Some(PageCache::new(CACHE_BYTES));
+    for n in (0..40_000_u64).step_by(400) {
+        assert_eq!(disk.open().trees[1].rank(&n.to_be_bytes()).unwrap(), n);
+    }
+    let bytes = disk.cache.unwrap().bytes();
+    assert!((1..CACHE_BYTES / 4 * 3).contains(&bytes), "{bytes}");
+}
+
 proptest! {
     #[test]
     fn sequence_behaves_like_a_vector(page_bytes in page_bytes(), writes in changes()) {
